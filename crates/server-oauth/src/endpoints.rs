@@ -62,7 +62,7 @@ use crate::jwt::verify::TokenVerifier;
 
 /// The content type of forms.
 const FORM_TYPE: &str = "application/x-www-form-urlencoded";
-/// Largest form, in bytes.
+/// Maximum size of a form-encoded request body, in bytes.
 pub(crate) const FORM_BYTES_MAX: usize = 16 * 1024;
 
 /// The response to CORS preflight requests.
@@ -76,7 +76,7 @@ const PREFLIGHT_RESPONSE: (StatusCode, [(&str, &str); 4]) = (
     ],
 );
 
-/// The OAuth endpoints of a started node.
+/// The state that the handlers of a node's OAuth endpoints share.
 pub struct Endpoints {
     pub dispatcher: Arc<Dispatcher>,
     pub clients: Clients,
@@ -119,10 +119,11 @@ pub fn routes(endpoints: Endpoints) -> Router {
         let handler = move |State(endpoints), tenant, request| {
             handle_request(endpoints, tenant, request, is_revocation)
         };
-        // Browser apps revoke their own tokens. Each caller presents a token or a secret, so other
-        // origins can't act in a user's name.
+        // CORS allows any origin, because browser apps revoke their own tokens. This is safe: each
+        // request must contain a token or a secret, so another site can't act in a user's name.
         post(handler).options(async || PREFLIGHT_RESPONSE)
     };
+
     Router::new()
         .route(
             "/t/{tenant}/oauth2/global-token-revocation",
@@ -135,6 +136,7 @@ pub fn routes(endpoints: Endpoints) -> Router {
         .with_state(Arc::new(endpoints))
 }
 
+/// Handles a revocation request if `is_revocation` is set, and an introspection request otherwise.
 async fn handle_request(
     endpoints: Arc<Endpoints>,
     tenant: Result<Path<String>, PathRejection>,
@@ -143,9 +145,11 @@ async fn handle_request(
 ) -> Response {
     let tenant = match tenant {
         Ok(Path(tenant)) => Some(tenant),
+        // The routes without `/t/{tenant}` have no path parameter to extract.
         Err(_) if !request.uri().path().starts_with("/t/") => None,
         Err(_) => return Problem::unknown_path(request.uri().path()).into_response(),
     };
+
     let result = async {
         let admitted = admit_request(endpoints, tenant.as_deref(), request, is_revocation).await?;
         if is_revocation {
@@ -171,6 +175,7 @@ async fn admit_request(
     if !body::has_content_type(&parts.headers, FORM_TYPE) {
         return Err(OAuthError::unsupported_media_type(FORM_TYPE));
     }
+
     let deadline = json::request_timeout(&parts.headers).map_err(|_| OAuthError::deadline())?;
     let deadline = received + deadline;
     let bytes = body::read(body, FORM_BYTES_MAX, deadline).await.map_err(|error| match error {
@@ -178,6 +183,7 @@ async fn admit_request(
         BodyError::Incomplete => OAuthError::incomplete(),
     })?;
     let form = Form::parse(&bytes).map_err(OAuthError::form)?;
+
     let incoming = UnauthenticatedRequest {
         endpoints: &endpoints,
         tenant,
@@ -186,7 +192,8 @@ async fn admit_request(
         deadline,
     };
     let client = check_authentication(incoming, authenticate(incoming, &form).await).await?;
-    // The configuration was checked, so this can't fail.
+
+    // The tenant name was validated when the client was configured, so this can't fail.
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
     let caller = client_caller(&client, &parts, is_revocation);
     let action = if is_revocation {
@@ -194,11 +201,15 @@ async fn admit_request(
     } else {
         Action::method("/oauth2/introspect").with_client_right(ClientRight::Introspect)
     };
-    // The request's operations are admitted and counted individually later.
+
+    // This only checks that the client may call the endpoint. The operations that the request
+    // causes are admitted and counted individually later.
     let admission = &endpoints.dispatcher.services().admission;
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
+
     let node = &endpoints.dispatcher.services().node;
     let deadline = if is_revocation { for_write(node, received, deadline)? } else { deadline };
+
     let mut accepted =
         parts.headers.get_all(ACCEPT).iter().filter_map(|header| header.to_str().ok());
     let wants_signed = accepted.any(|kinds| kinds.contains(introspect::SIGNED_TYPE));
@@ -216,13 +227,15 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
         if has_other_method {
             return Err(OAuthError::two_methods());
         }
+
         let client =
             assertion::verify(incoming, signed, assertion::AssertionSource::InForm).await?.client;
-        // RFC 7521 §4.2.
+        // A `client_id` in the form must name the same client as the assertion (RFC 7521 §4.2).
         let is_other_client =
             form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
         return if is_other_client { Err(OAuthError::two_methods()) } else { Ok(client) };
     }
+
     let node = &endpoints.dispatcher.services().node;
     let path_tenant = tenant.and_then(|tenant| TenantId::new(tenant).ok());
     let find_stored = |id: &ClientId| {
@@ -232,14 +245,16 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
         let stored = read_state(node, |rows, _| oauth_client::get(rows, tenant, id))?;
         Ok(stored.map(|stored| (tenant.clone(), id.clone(), stored)).into_iter().collect())
     };
+
     let caller = access::caller(&request.extensions);
     let names = caller.names(endpoints.clients.now());
     let find =
         || endpoints.clients.authenticate(tenant, &request.headers, form, names, find_stored);
+
     match find() {
         Err(error) if error.is_invalid_client() => {
-            // Extend the caller's deadline: a short one would abort the check without an audit
-            // record.
+            // Wait at least `CATCH_UP_TIMEOUT`, even past the caller's deadline. Otherwise a caller
+            // could use a short deadline to abort the check without leaving an audit record.
             if let Err(failure) =
                 catch_up(node, deadline.max(Instant::now() + CATCH_UP_TIMEOUT)).await
             {
@@ -252,15 +267,16 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
     }
 }
 
-/// Audits and delays a failed authentication, or marks a non-public client's connection as
-/// identified. Returns the result unchanged.
+/// Applies the side effects of an authentication, and returns its result unchanged. A failure is
+/// audited and delayed. On success, the connection is marked as identified, unless the client is
+/// public.
 async fn check_authentication(
     incoming: UnauthenticatedRequest<'_>,
     authenticated: AuthResult,
 ) -> AuthResult {
     match &authenticated {
         Err(error) if error.is_invalid_client() => refuse_wrong_client(incoming).await,
-        // Anyone may know the id of a public client.
+        // A public client proves nothing about the caller, because anyone may know its id.
         Ok(client) if client.kind != oauth_client::OauthKind::Public => {
             access::caller(&incoming.request.extensions).remote.mark_identified();
         }
@@ -277,6 +293,7 @@ async fn refuse_wrong_client(incoming: UnauthenticatedRequest<'_>) {
     let caller = access::caller(&request.extensions);
     let path = request.uri.path();
     let tenant = tenant.and_then(|tenant| TenantId::new(tenant).ok());
+
     let access = &endpoints.dispatcher.services().access;
     access.audit_refusal(path, &caller, tenant.as_ref(), failure);
     access.throttle_failed_login(&caller).await;
@@ -303,10 +320,12 @@ impl ClientRequest {
             let opaque = opaque_digest(text).map(Presented::Opaque);
             return Ok(opaque.map(|opaque| encode::presented(&opaque, None)));
         }
+
         let Ok(token) = NativeToken::parse(text) else { return Ok(None) };
         if token.tenant_tag != tenant_tag(&self.tenant) {
             return Ok(None);
         }
+
         let (presented, mac) = token.presented();
         Ok(Some(encode::presented(&presented.into(), Some(&mac))))
     }

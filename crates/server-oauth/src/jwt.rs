@@ -1,4 +1,4 @@
-//! JSON Web Tokens: signs this cluster's own, and verifies those of other servers.
+//! Signs the JSON Web Tokens that this cluster issues, and verifies JWTs from other servers.
 
 pub(crate) mod claims;
 pub(crate) mod sign;

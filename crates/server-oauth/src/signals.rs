@@ -1,4 +1,5 @@
-//! Notifies other systems of revocations by public standards.
+//! Notifies other systems of revocations through Shared Signals, Back-Channel Logout and Token
+//! Status Lists.
 //!
 //! ```text
 //!  feed (replicated) ─▶ events ─▶ outbox ─┬─▶ a receiver polls any node    http/poll.rs
@@ -34,7 +35,8 @@ use self::status_list::StatusLists;
 use crate::jwt::verify::TokenVerifier;
 use crate::signals::retry_schedule::Retries;
 
-/// The transmitter of a started node, as Shared Signals calls the sender of events.
+/// A node's shared state for sending events to receivers. "Transmitter" is the Shared Signals term
+/// for the sender.
 pub struct Transmitter {
     services: Arc<Services>,
     dispatcher: Arc<Dispatcher>,
@@ -42,9 +44,9 @@ pub struct Transmitter {
     token_keys: TokenVerifier,
     /// Sends events to push receivers.
     http_client: HttpClient,
-    /// Events that receivers did not accept.
+    /// The retry schedule for events that receivers did not accept.
     retries: Retries,
-    /// Status lists that were requested recently.
+    /// The cache of recently requested status lists.
     status_lists: StatusLists,
 }
 

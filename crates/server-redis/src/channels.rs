@@ -4,9 +4,9 @@
 //!  applied entry ─▶ the tenant's queue ─▶ its task matches ─▶ mailboxes ─▶ connections
 //! ```
 //!
-//! Every node applies every entry, so nodes exchange nothing else, and all deliver in the same
-//! order. Delivery never waits for a subscriber. A subscriber that would miss a message is
-//! disconnected instead, so an open connection has no gaps.
+//! Every node applies every log entry, so all nodes deliver the same messages in the same order
+//! without further communication. Delivery never waits for a subscriber. A subscriber that would
+//! miss a message is disconnected instead, so an open connection has no gaps.
 
 mod mailbox;
 mod subscriptions;
@@ -31,26 +31,29 @@ use mailbox::{Backlog, BacklogShare, QueuedMessage};
 pub(crate) use mailbox::{Delivery, Mailbox};
 pub(crate) use subscriptions::{Subscriptions, TopicKind};
 
-/// Bytes of the messages in all mailboxes. Beyond them, the slowest subscriber is disconnected.
+/// Maximum bytes of messages in all of this node's mailboxes. Above this limit, the slowest
+/// subscriber is disconnected.
 const NODE_BYTES_MAX: usize = 64 << 20;
-/// Bytes of the messages that wait for the task of their tenant.
+/// Maximum bytes of messages that are queued for one tenant's delivery task.
 const QUEUE_BYTES_MAX: usize = NODE_BYTES_MAX / 2;
-/// The memory of a subscription, besides its name.
+/// The estimated memory use of one subscription, not counting the topic's name.
 const SUBSCRIPTION_BYTES: usize = 512;
 
-/// The subscribers of all tenants.
+/// This node's Pub/Sub state for all tenants.
 #[derive(Default)]
 pub(crate) struct Channels {
     tenants: Mutex<BTreeMap<TenantId, Weak<TenantChannels>>>,
     /// Mailboxes by connection id.
     mailboxes: Mutex<BTreeMap<u64, Arc<Mailbox>>>,
+    /// The bytes of all messages that have not been sent to their subscribers yet.
     backlog: Backlog,
     /// The part of `backlog` that has not reached a mailbox yet.
     queued: Backlog,
+    /// The sequence number of the most recently queued message.
     last_message: AtomicU64,
 }
 
-/// The channels of a tenant. They exist as long as it has a subscriber.
+/// A tenant's subscriptions and message queue. They are dropped with the tenant's last subscriber.
 pub(crate) struct TenantChannels {
     queue: UnboundedSender<(QueuedMessage, [BacklogShare; 2])>,
     queued: Backlog,
@@ -59,7 +62,7 @@ pub(crate) struct TenantChannels {
     pub(crate) subscriptions: Mutex<Subscriptions>,
 }
 
-/// The subscriptions of one connection. They end when this is dropped.
+/// The subscriptions of one connection. Dropping this unsubscribes from all topics.
 pub(crate) struct Subscriber {
     channels: Arc<Channels>,
     tenant_channels: Arc<TenantChannels>,
@@ -89,6 +92,7 @@ impl Channels {
     ) -> Subscriber {
         let mailbox = Arc::new(Mailbox::new(tenant.clone(), number));
         self.mailboxes.lock().insert(number, Arc::clone(&mailbox));
+
         let mut tenants = self.tenants.lock();
         let tenant_channels = tenants.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
             let (queue, messages) = unbounded_channel();
@@ -99,11 +103,13 @@ impl Channels {
                 last_delivered: watch::Sender::default(),
                 subscriptions: Mutex::default(),
             });
+
             tenants.retain(|_, others| others.strong_count() > 0);
             tenants.insert(tenant.clone(), Arc::downgrade(&new));
             tokio::spawn(Arc::clone(self).distribute(Arc::downgrade(&new), messages));
             new
         });
+
         Subscriber {
             channels: Arc::clone(self),
             tenant_channels,
@@ -113,6 +119,7 @@ impl Channels {
         }
     }
 
+    /// Runs a tenant's delivery task, which moves queued messages into the subscribers' mailboxes.
     async fn distribute(
         self: Arc<Self>,
         tenant_channels: Weak<TenantChannels>,
@@ -125,16 +132,20 @@ impl Channels {
             let number = message.number;
             work += tenant_channels.subscriptions.lock().deliver(&Arc::new(message), &self.backlog);
             tenant_channels.last_delivered.send_replace(number);
+
             while self.backlog.bytes() > self.queued.bytes() + NODE_BYTES_MAX
                 && self.close_slowest().is_some()
             {}
+
             if work > Work(Work::STEP.0 / 16) {
-                // A unit of work takes about a nanosecond, so others get most of the thread.
+                // Sleep for about as long as the work took, so that other tasks can use the thread.
+                // A unit of work takes about a nanosecond.
                 tokio::time::sleep(Duration::from_nanos(std::mem::take(&mut work).0)).await;
             }
         }
     }
 
+    /// Closes the mailbox with the most unread bytes. Returns `None` if all mailboxes are empty.
     fn close_slowest(&self) -> Option<()> {
         let mailboxes = self.mailboxes.lock();
         let slowest = mailboxes
@@ -142,10 +153,12 @@ impl Channels {
             .max_by_key(|mailbox| mailbox.bytes())
             .filter(|mailbox| mailbox.bytes() > 0);
         slowest.map(|mailbox| {
-            mailbox.close("it is the slowest one, and the node has too many unread messages")
+            mailbox.close("it is the slowest reader, and the node has too many unread messages")
         })
     }
 
+    /// Queues a message for the tenant's delivery task. If the queue is full, disconnects all of
+    /// the tenant's subscribers. `is_event` marks a keyspace event.
     fn enqueue(&self, tenant: &TenantId, message: ChannelMessage, is_event: bool) {
         let Some(tenant_channels) = self.for_tenant(tenant) else { return };
         let number = self.last_message.fetch_add(1, Ordering::SeqCst) + 1;
@@ -153,7 +166,9 @@ impl Channels {
         let share =
             [&tenant_channels.queued, &self.queued].map(|backlog| backlog.add(message.bytes()));
         tenant_channels.last_queued.store(number, Ordering::SeqCst);
-        // While the node is over capacity, only tenants whose tasks keep up may queue messages.
+
+        // While the node is over capacity, each tenant's limit shrinks to 1/32. Only tenants whose
+        // delivery keeps up stay below it.
         let divisor = if self.queued.bytes() > NODE_BYTES_MAX { 32 } else { 1 };
         let fits = tenant_channels.queued.bytes() <= QUEUE_BYTES_MAX / divisor;
         if !fits || tenant_channels.queue.send((message, share)).is_err() {
@@ -177,6 +192,8 @@ impl EventSink for Channels {
             KeyNotice::Deleted(name) => (Bytes::from("del"), name),
             KeyNotice::Expired(name) => (Bytes::from("expired"), name),
         };
+
+        // As Redis does, publish each event twice: on the key's channel and on the event's channel.
         for (kind, suffix, text) in [("keyspace", &name, &event), ("keyevent", &event, &name)] {
             let channel = [format!("__{kind}@{db}__:").as_bytes(), suffix].concat().into();
             let message = ChannelMessage { channel, text: text.clone(), is_sharded: false };
@@ -201,7 +218,8 @@ impl Subscriber {
         self.topics.iter().all(BTreeSet::is_empty)
     }
 
-    /// Returns the count that Redis reports after a change to subscriptions of this kind.
+    /// Returns the subscription count for a subscribe or unsubscribe reply. As in Redis, shard
+    /// channels are counted separately from channels and patterns.
     pub(crate) fn count(&self, kind: TopicKind) -> usize {
         let [channels, patterns, shards] = self.topics.each_ref().map(BTreeSet::len);
         if kind == TopicKind::Shard { shards } else { channels + patterns }
@@ -212,9 +230,11 @@ impl Subscriber {
         if self.topics(kind).contains(name) {
             return Ok(());
         }
+
         let mut subscriptions = self.tenant_channels.subscriptions.lock();
         subscriptions.check(kind, name)?;
         self.memory.add(SUBSCRIPTION_BYTES + name.len())?;
+
         let name = Bytes::copy_from_slice(name);
         let after = self.channels.last_message.load(Ordering::SeqCst);
         subscriptions.add(kind, name.clone(), &self.mailbox, after);
@@ -222,7 +242,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Waits until its mailbox has the messages of all entries that this node has applied.
+    /// Waits until the subscriber's mailbox has received the messages of all entries that this node
+    /// has applied, or is closed.
     pub(crate) async fn flush(&self) {
         let last = self.tenant_channels.last_queued.load(Ordering::SeqCst);
         let mut delivered = self.tenant_channels.last_delivered.subscribe();

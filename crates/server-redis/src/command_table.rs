@@ -98,7 +98,8 @@ pub(crate) fn metric_label(name: &str) -> &'static str {
         .map_or("other", |command| command.0)
 }
 
-/// Returns whether `name` is in either table. Scripts can't call these commands.
+/// Returns whether `name` is a supported non-key command or a known unsupported command. Scripts
+/// can't call either kind.
 pub(crate) fn is_redis_command(name: &str) -> bool {
     metric_label(name) != "other" || unsupported_reason(name).is_some()
 }
@@ -113,7 +114,8 @@ pub(crate) fn not_allowed_in_script(name: &str) -> RedisError {
     ))
 }
 
-/// Returns the name of an unsupported command, and the reason.
+/// Looks up a Redis command that Jeton deliberately doesn't support. Returns its name from the
+/// table, and the explanation for the client.
 pub(crate) fn unsupported_reason(name: &str) -> Option<(&'static str, &'static str)> {
     // The commands of modules have names like `json.set`.
     let module = name.split_once('.').filter(|(module, _)| MODULES.contains(module));

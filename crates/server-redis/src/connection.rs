@@ -1,6 +1,7 @@
 //! Serves one Redis connection: reads requests and replies to them in order.
 //!
-//! Commands on keys that arrive together run together: one read for all of them, or one entry.
+//! Pipelined commands on keys run as a group: in a single read if none of them writes, and
+//! otherwise in a single log entry.
 
 pub(crate) mod eval;
 pub(crate) mod handshake;
@@ -50,9 +51,9 @@ use crate::lua::DisconnectFlag;
 use crate::proposal::{COMMAND_TIMEOUT, METHOD};
 use crate::server::RedisServer;
 
-/// The tenant of clients that name none.
+/// The tenant for clients that don't name a tenant when they log in.
 const DEFAULT_TENANT: &str = "default";
-/// How long a connection beyond the limit waits for another one to close.
+/// How long a new connection waits for a free slot when the node is at its connection limit.
 const CONNECTION_SLOT_TIMEOUT: Duration = Duration::from_millis(400);
 /// The error for a connection beyond the limit.
 const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached: use another node";
@@ -60,9 +61,10 @@ const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached: use another n
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 /// Maximum requests per batch.
 const REQUESTS_MAX: usize = 1_000;
-/// Bytes that are read at once.
+/// The size of one read from the socket, in bytes.
 const READ_BYTES: usize = 16 * 1024;
-/// Bytes of later requests that are read while a script waits or runs.
+/// How many bytes of pipelined requests are read ahead while a script waits or runs. Reading ahead
+/// detects that the client has disconnected.
 const READ_AHEAD_BYTES: usize = 2 * READ_BYTES;
 
 /// The reply to a command, or its error.
@@ -80,6 +82,7 @@ pub(super) struct Session {
     pub(super) connection_id: u64,
     /// The name from `CLIENT SETNAME`.
     pub(super) name: Bytes,
+    /// The client library's name, from `CLIENT SETINFO`.
     pub(super) library: String,
     /// The open transaction, if any.
     pub(super) queue: Option<Transaction>,
@@ -89,7 +92,8 @@ pub(super) struct Session {
     pub(super) disconnect: DisconnectFlag,
     /// When the current requests were read.
     received: Instant,
-    /// The permits of the next scripts of a pipeline: each counts once towards the limits.
+    /// Permits for pipelined scripts that were admitted but have not run yet. They are kept so that
+    /// no script counts twice towards the rate limits.
     admitted: Vec<Permit>,
     /// The connection's subscriptions, if any.
     subscriber: Option<Subscriber>,
@@ -119,7 +123,7 @@ impl Session {
         }
     }
 
-    /// Resets the connection's state, except for its library.
+    /// Resets the connection to its initial state, for `RESET`. Keeps the client library's name.
     pub(super) fn reset(&mut self) {
         self.caller = Arc::new(Caller::with_key(b"", &self.slot.remote));
         self.tenant = None;
@@ -139,16 +143,20 @@ impl Session {
             && !self.slot.wait_for_permit(Instant::now() + CONNECTION_SLOT_TIMEOUT).await
         {
             self.version.write(&RedisError::new(TOO_MANY_CLIENTS).into(), &mut out.bytes);
-            // The client may have gone.
+            // Ignore a write error: the client may already have disconnected.
             let _ = out.send().await;
             return;
         }
+
         let mut requests = RequestParser::default();
         let mut buffer = BytesMut::new();
-        // Accounts for the largest incomplete request in the current buffer.
+        // Counts the input buffer towards the memory limit. The claim grows to the size of the
+        // largest incomplete request.
         let mut input_memory = self.server.pinned.claim(None);
         let mut closed = pin!(closing.wait_for(|closing| *closing));
+
         while self.forward_messages(&mut out).await.is_ok() {
+            // Parse all complete requests that are already in the buffer.
             let mut batch = Vec::new();
             let mut fatal_error = None;
             while batch.len() < REQUESTS_MAX {
@@ -161,13 +169,17 @@ impl Session {
                     }
                 }
             }
+
             let incomplete = buffer.len() + requests.buffered_bytes();
             if batch.is_empty() && incomplete > input_memory.bytes() {
                 fatal_error =
                     fatal_error.or(input_memory.resize(self.tenant.as_ref(), incomplete).err());
             }
+
+            // No request is complete: wait for more input, a Pub/Sub message, or shutdown.
             if batch.is_empty() && fatal_error.is_none() {
-                // Use spare capacity first: a retained argument pins its whole buffer.
+                // Allocate a new buffer only when little capacity is left. Any argument that is
+                // still referenced keeps its whole buffer in memory.
                 if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
                     buffer.reserve(READ_BYTES);
                 }
@@ -183,11 +195,13 @@ impl Session {
                     _ => return,
                 }
             }
+
             if !self.is_within_limit(&batch) {
                 batch.clear();
                 fatal_error = Some(RedisError::new(TOO_MANY_CLIENTS));
             }
-            // A stopping node waits until these replies are sent.
+
+            // Count the requests as in flight, so that a shutdown waits for their replies.
             let _in_flight =
                 self.server.services.get().map(|services| services.track_operations(batch.len()));
             let mut result = self.handle_requests(batch, &mut buffer, &mut out).await;
@@ -196,20 +210,22 @@ impl Session {
                 self.should_close = true;
             }
             if result.is_err() || out.send().await.is_err() || self.should_close {
-                // The client may have gone.
+                // Ignore an error: the client may already have disconnected.
                 let _ = out.connection.shutdown().await;
                 return;
             }
+
             if input_memory.bytes() > READ_BYTES && requests.buffered_bytes() == 0 {
-                // The buffer would stay as large as the largest request.
+                // Replace the buffer, which would otherwise keep the capacity of the largest
+                // request.
                 buffer = BytesMut::from(&buffer[..]);
                 input_memory = self.server.pinned.claim(None);
             }
         }
     }
 
-    /// Whether the connection is within the limit, so that these complete requests may pass.
-    /// Without access control, any of them identifies its caller.
+    /// Returns whether the connection is within the connection limit, so that `requests` may run.
+    /// Without access control, any complete request first marks the connection as identified.
     fn is_within_limit(&self, requests: &[Request]) -> bool {
         if !self.server.access.is_enabled() && !requests.is_empty() {
             self.slot.remote.mark_identified();
@@ -217,6 +233,7 @@ impl Session {
         self.slot.is_within_limit()
     }
 
+    /// Runs a batch of pipelined requests in order, and writes their replies.
     async fn handle_requests(
         &mut self,
         requests: Vec<Request>,
@@ -234,12 +251,15 @@ impl Session {
                     continue;
                 }
             };
+
             let name = lower(&words[0]);
             let args = &words[1..];
             if let Some(reply) = self.subscriber_reply(&name, args) {
                 group.push_reply(reply);
                 continue;
             }
+
+            // A command on keys joins the open transaction or the current group.
             if let Some(spec) = RedisCommandSpec::find(&name) {
                 match &mut self.queue {
                     Some(_) if is_oversized => {
@@ -255,6 +275,8 @@ impl Session {
                 }
                 continue;
             }
+
+            // Any other command must wait for the key commands before it.
             self.run_group(&mut group, out).await?;
             if name == "exec" || name.starts_with("eval") {
                 let mut commands = vec![words];
@@ -263,6 +285,7 @@ impl Session {
                 {
                     commands.push(next);
                 }
+
                 let mut commands = &commands[..];
                 while !commands.is_empty() && !self.should_close {
                     commands = &commands[self.run_script_commands(commands, buffer, out).await?..];
@@ -273,6 +296,7 @@ impl Session {
                 let reply = self.dispatch_command(&name, args).await;
                 self.reply(out, reply).await?;
             }
+
             if self.should_close {
                 return Ok(());
             }
@@ -287,8 +311,9 @@ impl Session {
         }
     }
 
-    /// Runs a prefix of `commands`, which may run scripts, and returns its length. Keeps reading
-    /// meanwhile, since only EOF reveals that the client has disconnected.
+    /// Runs one or more of the leading `commands`, which are scripts or `EXEC`, and returns how
+    /// many it ran. Keeps reading from the socket meanwhile, because only EOF reveals that the
+    /// client has disconnected.
     async fn run_script_commands(
         &mut self,
         commands: &[Vec<Bytes>],
@@ -306,6 +331,7 @@ impl Session {
             }
             std::future::pending().await
         };
+
         let run = async {
             if let Some(replies) = self.run_script_batch(commands).await {
                 return replies;
@@ -314,17 +340,21 @@ impl Session {
             let args = &commands[0][1..];
             vec![self.dispatch_command(&name, args).await]
         };
+
         let replies: Vec<RedisAnswer> = tokio::select! {
             biased;
             replies = run => replies,
             never = read_ahead => never,
         };
+
         let count = replies.len();
         for reply in replies {
             self.reply(out, reply).await?;
         }
+
         self.should_close |= disconnect.has_stopped_script();
-        // With a full read-ahead buffer, only a failed write reveals a disconnect.
+        // The read-ahead buffer is full, so EOF can't be seen. Flush the replies now, because a
+        // failed write also reveals a disconnect.
         if buffer.len() >= READ_AHEAD_BYTES {
             out.send().await?;
         }
@@ -339,7 +369,7 @@ impl Session {
             None => match self.authorize().await {
                 Err(error) => {
                     if name == "exec" {
-                        // Otherwise all that follows would be queued, too.
+                        // Discard the transaction, or all following commands would be queued in it.
                         self.queue = None;
                         self.watched = WatchedKeys::default();
                     }
@@ -364,10 +394,13 @@ impl Session {
                 },
             },
         };
+
         if name == "watch" && self.queue.is_none() && result.is_err() {
-            // The client may have sent the transaction already.
+            // `WATCH` failed, but the client may already have pipelined its transaction. Make that
+            // transaction abort instead of running unguarded.
             self.watched.is_changed = true;
         }
+
         match result {
             Ok(reply) => {
                 self.record_command(command_table::metric_label(name), started);
@@ -384,8 +417,9 @@ impl Session {
         }
     }
 
-    /// Admits a command that counts towards no limit, and returns the tenant whose keys the client
-    /// uses. This looks up the client's identity again, and logs it in if it needs no password.
+    /// Checks that the client may run commands, and returns its tenant. Doesn't count towards rate
+    /// limits. Looks up the client's identity again, and logs the client in if it needs no
+    /// password.
     pub(super) async fn authorize(&mut self) -> Result<TenantId, RedisError> {
         let server = Arc::clone(&self.server);
         let deadline = Instant::now() + COMMAND_TIMEOUT;
@@ -393,6 +427,7 @@ impl Session {
             // No password is needed with a client certificate, or without access control.
             return self.log_in(b"", b"").await;
         }
+
         let admission = &server.services()?.admission;
         let action = Action::method(METHOD);
         let tenant = self.tenant.as_ref();
@@ -404,7 +439,8 @@ impl Session {
         }
     }
 
-    /// Logs the client in. The password is an API key, and the user a tenant.
+    /// Logs the client in, and returns its tenant. `password` is an API key, and `user` is the
+    /// tenant's name.
     pub(super) async fn log_in(
         &mut self,
         user: &[u8],
@@ -415,22 +451,28 @@ impl Session {
         let access = &self.server.access;
         let requested = std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
         let requested = requested.filter(|requested| requested.as_str() != DEFAULT_TENANT);
+
         if !access.is_enabled() {
             if !password.is_empty() {
                 self.server.services()?.metrics.report_unchecked_password();
             }
             if requested.is_some() {
-                // A tenant that was just created must be found: the default one has other keys.
+                // Catch up, so that a newly created tenant is found. Otherwise the client would
+                // silently use the default tenant's keys.
                 catch_up(&node, deadline).await.map_err(failure_to_error)?;
             }
-            // Old URLs have passwords, and perhaps users, that mean nothing here.
+
+            // An unknown user gets the default tenant, because connection URLs may still contain
+            // the credentials of a former Redis server.
             let existing = read_state(&node, |rows, _| {
                 let Some(id) = requested else { return Ok(None) };
-                // The apps of a deleted tenant must not go on in the default one.
+                // A deleted tenant counts as existing, so that its apps don't fall back to the
+                // default tenant.
                 let was_deleted = jeton_core::read::was_deleted(rows, &id)?;
                 Ok((was_deleted || jeton_core::read::tenant(rows, &id)?.is_some()).then_some(id))
             });
             let existing = existing.map_err(failure_to_error)?;
+
             if existing.is_none() && !user.is_empty() && user != DEFAULT_TENANT.as_bytes() {
                 self.server.services()?.metrics.report_unknown_redis_user(self.slot.remote.from);
             }
@@ -438,12 +480,14 @@ impl Session {
             self.tenant = Some(tenant.clone());
             return Ok(tenant);
         }
+
         let caller = Arc::new(Caller::with_key(password, &self.slot.remote));
         let admission = &self.server.services()?.admission;
         let action = Action::method(METHOD);
         let admitted =
             admission.admit_after_catch_up(&caller, requested.as_ref(), action, deadline).await;
         admitted.map_err(failure_to_error)?;
+
         let tenant = match requested {
             Some(requested) => requested,
             None => {
@@ -451,6 +495,7 @@ impl Session {
                 implicit_tenant(identity.as_ref().map_or(&[], |identity| &identity.grants[..]))?
             }
         };
+
         self.caller = caller;
         self.tenant = Some(tenant.clone());
         Ok(tenant)
@@ -468,7 +513,7 @@ fn too_large(words: usize, bytes: usize) -> RedisError {
 }
 
 fn default_tenant() -> TenantId {
-    TenantId::new(DEFAULT_TENANT).expect("a good name")
+    TenantId::new(DEFAULT_TENANT).expect("the default tenant's name is valid")
 }
 
 /// Chooses a tenant from an identity's grants when the client names none.

@@ -1,7 +1,8 @@
 //! Distinguishes connections of the Redis protocol from all others by their first bytes.
 //!
-//! Libraries begin with `*`. People and load balancers send a command as a line of text. A web page
-//! can send neither: its first line always has a path and a version of HTTP.
+//! Client libraries begin a request with `*`. People and load balancers send an inline command,
+//! which is a line of text. A web page can't make a browser send either form, because the first
+//! line of an HTTP request always has a path and an HTTP version.
 
 use std::io;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ pub fn detect_protocol(
     })
 }
 
-/// Not generic, so that the whole protocol is compiled here, and not in the calling crate.
+/// Spawns the task for a new connection. This is a separate, non-generic function, so that the
+/// Redis protocol is compiled in this crate instead of the calling crate.
 fn spawn_detection(
     connection: Connection,
     server: Arc<RedisServer>,
@@ -65,34 +67,42 @@ async fn detect_and_serve(
 ) {
     let mut closing = server.closing.clone();
     let slot = connection.connect_info();
+
     let first = async {
         connection.wait_for_handshake().await?;
-        // A certificate identifies a caller that has no request yet.
+        // A client certificate identifies the caller even before its first request.
         server.access.recognize(&Caller::with_key(b"", &slot.remote));
-        // Without access control, a pool has no reason to send anything before its first command.
+
+        // Without access control, let the connection idle until its first byte. A pooled Redis
+        // connection needs no `AUTH` then, and may send nothing for a long time.
         slot.probation().set_idle(!server.access.is_enabled());
         let first = connection.read_u8().await?;
         slot.probation().set_idle(false);
+
         let (start, is_redis) = read_start(&mut connection, first).await?;
         connection.put_back(start);
         io::Result::Ok(is_redis)
     };
+
     let first = tokio::select! {
         _ = closing.wait_for(|closing| *closing) => return,
         first = first => first,
     };
+
     match first {
         Ok(true) => tokio::select! {
             biased;
             () = Box::pin(Session::new(server, &connection).run(connection, closing)) => {}
-            // A delayed session, such as after a wrong password, doesn't poll its connection.
+            // Watch for the connection being closed here, because the session doesn't poll it
+            // during a delay, such as after a wrong password.
             () = slot.probation().closed() => {}
         },
         Ok(false) => {
-            // If the server has ended, the connection is closed.
+            // Sending fails only if the gRPC and HTTP server has stopped. That closes the
+            // connection.
             let _ = others.send(connection).await;
         }
-        // The caller has gone, or sent nothing for too long.
+        // The caller has disconnected, or has timed out without sending anything.
         Err(_) => {}
     }
 }
@@ -112,17 +122,22 @@ async fn read_start(connection: &mut Connection, first: u8) -> io::Result<(Bytes
 
 /// Returns whether `start` begins a Redis request, or `None` if more bytes are needed.
 fn is_redis(start: &[u8]) -> Option<bool> {
-    // People press Enter first, and files begin with empty lines.
+    // Skip leading whitespace: a person may press Enter first, and a piped file may begin with
+    // empty lines.
     let blanks = start.iter().take(NAME_BYTES_MAX).take_while(|byte| byte.is_ascii_whitespace());
     let start = &start[blanks.count()..];
+
     let is_in_name = |byte: &&u8| byte.is_ascii_alphabetic() || b"._".contains(byte);
     let name_bytes = start.iter().take(NAME_BYTES_MAX).take_while(is_in_name).count();
     let name = lower(&start[..name_bytes]);
     let rest = &start[name_bytes..];
+
     let is_command = RedisCommandSpec::find(&name).is_some() || is_redis_command(&name);
     if !rest.first()?.is_ascii_whitespace() || !is_command || rest.starts_with(b" /") {
         return Some(start[0] == b'*');
     }
+
+    // `GET` begins both a Redis command and an HTTP request, so look for an HTTP version.
     match memchr::memchr(b'\n', rest) {
         Some(end) => Some(memchr::memmem::find(&rest[..end], b" HTTP/").is_none()),
         None => (start.len() >= INLINE_BYTES_MAX).then_some(false),
@@ -139,6 +154,7 @@ mod tests {
         let http =
             ["GET / ", "SET http://a/ HTTP/1.1\n", "POST a\n", "PRI * ", "\r\nGET / ", &long];
         let redis = ["*1", "PING\r\n", "\r\nget a\n", "SET a \"b c\"\n", "XADD a\n"];
+
         for (line, expected) in
             http.map(|line| (line, false)).iter().chain(&redis.map(|line| (line, true)))
         {

@@ -1,4 +1,4 @@
-//! Converts failures and refusals into errors as clients of Redis recognize them.
+//! Converts failures and refusals into errors with the codes that Redis clients recognize.
 
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
@@ -20,6 +20,7 @@ pub(crate) fn failure_to_error(failure: Failure) -> RedisError {
         (Code::Unavailable | Code::DeadlineExceeded, _) => "ERR outcome unknown:",
         _ => "ERR",
     };
+
     let message = format!("{code} {}", failure.message);
     match &*failure.reason {
         reason::OVERLOADED => RedisError::over_limit(reason::OVERLOADED, &message),
@@ -31,7 +32,7 @@ pub(crate) fn failure_to_error(failure: Failure) -> RedisError {
 /// Converts a refusal by the state machine to a Redis error.
 pub(crate) fn refusal_to_error(tenant: &TenantId, refusal: &Refusal) -> RedisError {
     RedisError::new(&match refusal {
-        // Commands on keys have no other limit that refuses them all.
+        // The work budget is the only limit for which the state machine refuses a whole `RunKeys`.
         Refusal::LimitReached { .. } => return RedisError::TooCostly,
         Refusal::TenantUnknown => format!(
             "ERR there is no tenant {tenant}: create it with `jeton tenant create {tenant}`, or \
@@ -43,7 +44,7 @@ pub(crate) fn refusal_to_error(tenant: &TenantId, refusal: &Refusal) -> RedisErr
     })
 }
 
-/// Counts an error, if it is a refusal for size or cost.
+/// Counts `error` in the metrics if it reports an exceeded size or cost limit.
 pub(crate) fn count_refusal(metrics: &Metrics, tenant: Option<&TenantId>, error: &RedisError) {
     if let Some(limit) = error.limit() {
         metrics.over_limit.count(tenant.map_or("", TenantId::as_str), limit, error);

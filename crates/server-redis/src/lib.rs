@@ -9,8 +9,8 @@
 //!                   └─ else ─▶ gRPC and HTTP
 //! ```
 //!
-//! No request of a web page counts as a command. The state machine defines what keys are, and what
-//! commands do. This crate never changes a key itself.
+//! An HTTP request from a browser is never mistaken for a Redis command. This crate never changes a
+//! key itself: the state machine defines the keys and the effects of commands.
 
 // Building blocks that don't depend on connections.
 mod command_table;
@@ -20,13 +20,13 @@ mod pinned_memory;
 mod session_subjects;
 mod time;
 
-// The subscribers of this node.
+// Pub/Sub delivery to this node's subscribers.
 mod channels;
 
-// From commands to an entry of the log.
+// Proposes commands as a log entry.
 mod proposal;
 
-// The scripts of all connections, in batches.
+// Queues the scripts of all connections, and runs them in batches.
 mod scripts;
 
 // State shared by all connections.

@@ -34,12 +34,13 @@ use crate::command_table::{REDIS_VERSION, REDIS_VERSION_NUMBER};
 use budget::SCRIPT_MEMORY_BYTES_MAX;
 pub(crate) use budget::{DisconnectFlag, SLOW_SCRIPT_THRESHOLD, ScriptBudget, thread_time};
 
-/// Instructions between budget checks. The interval is short, because one instruction can compare
-/// megabytes, and a dozen can build strings of that size.
+/// The number of Lua instructions between budget checks. It is small, because a single instruction
+/// can compare megabytes, and a dozen instructions can build such long strings.
 const BUDGET_CHECK_INTERVAL: u32 = 8;
 /// The base cost of a command in steps, excluding its arguments and reply.
 const COMMAND_STEPS: usize = 200;
-/// With more bytes in use, garbage is collected before the next script of a transaction.
+/// If Lua uses more memory than this, garbage is collected before the next script of a transaction
+/// runs.
 const GC_THRESHOLD_BYTES: usize = SCRIPT_MEMORY_BYTES_MAX / 4;
 /// The chunk name of scripts in error messages.
 const CHUNK_NAME: &str = "@user_script";
@@ -66,11 +67,11 @@ pub(crate) fn sha1(text: &[u8]) -> String {
 /// A Lua state in which the scripts of one job run.
 pub(crate) struct Interpreter {
     globals: Table,
-    /// The globals as scripts see them.
+    /// The read-only view of `globals` that scripts use.
     environment: Table,
-    /// The scripts that were compiled, by their digests.
+    /// The cache of compiled scripts, by digest.
     compiled: Table,
-    /// Lua's own `pcall`.
+    /// Lua's built-in `pcall`, saved before the sandbox replaces it with a wrapper.
     pcall: Function,
     budget: Rc<ScriptBudget>,
     lua: Lua,
@@ -82,9 +83,12 @@ impl Interpreter {
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         let globals = lua.globals();
         let pcall = globals.get("pcall")?;
+
         globals.set("redis", globals::read_only(&lua, &library(&lua, budget, commands)?)?)?;
         let environment = globals::create_environment(&lua, &globals, budget)?;
         let compiled = lua.create_table()?;
+
+        // Enforce the limits: memory in the allocator, and steps and time in a hook.
         lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
         let hook_budget = Rc::clone(budget);
         let budget = Rc::clone(budget);
@@ -92,17 +96,19 @@ impl Interpreter {
         lua.set_global_hook(triggers, move |_, _| {
             hook_budget.spend(BUDGET_CHECK_INTERVAL as usize).map(|()| VmState::Continue)
         })?;
+
         Ok(Self { globals, environment, compiled, pcall, budget, lua })
     }
 
-    /// Runs a script. The reply must be discarded if the budget holds a refusal afterwards.
+    /// Runs a script, and returns its reply. If [`ScriptBudget::refusal`] is set afterwards, the
+    /// caller must use that refusal instead of the reply.
     pub(crate) fn run(&self, script: &Script) -> RedisAnswer {
         self.interpret(script).unwrap_or_else(|error| {
             if errors::is_out_of_memory(&error) {
                 self.budget.exceed_memory();
             }
             let text = error.to_string();
-            // If this fails, the budget has the refusal.
+            // A failure can be ignored, because the budget records it as its refusal.
             let _ = self.budget.charge_reply(text.len());
             error_reply(text.trim_start_matches("runtime error: "))
         })
@@ -114,12 +120,16 @@ impl Interpreter {
         if lua.used_memory() > GC_THRESHOLD_BYTES {
             lua.gc_collect()?;
         }
+
         self.globals.raw_set("KEYS", values::to_table(lua, budget, &script.keys)?)?;
         self.globals.raw_set("ARGV", values::to_table(lua, budget, &script.args)?)?;
+
         let raised = match errors::catch(lua, budget, &self.pcall, self.compile(script)?)? {
             Ok(value) => return values::to_reply(budget, &value, 0),
             Err(raised) => raised,
         };
+
+        // The script raised an error. A table with a field `err` is passed on as a Redis error.
         if let Value::Table(table) = &raised
             && let Value::String(text) = table.raw_get("err")?
         {
@@ -135,19 +145,22 @@ impl Interpreter {
         if let Some(function) = self.compiled.raw_get(&*script.digest)? {
             return Ok(function);
         }
+
         self.budget.spend(steps_to_compile(&script.text))?;
         // Keep the chunk name alive: Lua's parser doesn't protect it from garbage collection.
         let name = self.lua.create_string(CHUNK_NAME)?;
         let text = self.lua.load(&script.text[..]).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
         let function = text.set_environment(self.environment.clone()).into_function()?;
         drop(name);
+
         self.compiled.raw_set(&*script.digest, &function)?;
         Ok(function)
     }
 }
 
-/// Estimates the cost of compiling, which can't be interrupted and is charged up front. For each
-/// jump, the compiler scans the earlier jumps of the same expression or statement.
+/// Estimates the steps for compiling a script. They are charged up front, because compiling can't
+/// be interrupted. The cost is quadratic in the number of jumps: for each jump, the compiler scans
+/// the earlier jumps of the same expression or statement.
 fn steps_to_compile(text: &[u8]) -> usize {
     let words = text.split(|byte| !byte.is_ascii_alphanumeric());
     let jumps = words.filter(|word| matches!(*word, b"and" | b"or" | b"elseif" | b"break")).count();
@@ -173,6 +186,7 @@ fn library(
             budget.spend(COMMAND_STEPS)?;
             let words = values::to_arguments(&budget, &parts)?;
             drop(parts);
+
             let invalid = |reason: &str| RedisError::new(&format!("ERR {reason}")).into();
             let reply = match words.as_deref() {
                 None => invalid("Lua redis lib command arguments must be strings or integers"),
@@ -188,30 +202,38 @@ fn library(
         };
         redis.set(name, lua.create_function(call)?)?;
     }
+
     let status = |lua: &Lua, text: LuaString| lua.create_table_from([("ok", text)]);
     redis.set("status_reply", lua.create_function(status)?)?;
+
     let reply_budget = Rc::clone(budget);
     let hash_budget = Rc::clone(budget);
     let error = move |lua: &Lua, text: LuaString| {
+        // Each invalid UTF-8 byte becomes a three-byte replacement character.
         reply_budget.charge_copy(3 * text.as_bytes().len())?;
         let text = text.to_string_lossy();
         let text = text.trim_start_matches('-');
-        // The first of several words is the code.
+        // If the text has several words, its first word is the error code. A single word gets the
+        // code `ERR`.
         let code = if text.contains(' ') { "" } else { "ERR " };
         let line = format!("{code}{text}").replace(['\r', '\n'], " ");
         errors::error_table(lua, line.trim_end())
     };
     redis.set("error_reply", lua.create_function(error)?)?;
+
     let digest = move |_: &Lua, text: Option<LuaString>| {
         let text = text.ok_or_else(|| mlua::Error::runtime("wrong number of arguments"))?;
         hash_budget.charge_copy(text.as_bytes().len())?;
         Ok(sha1(&text.as_bytes()))
     };
     redis.set("sha1hex", lua.create_function(digest)?)?;
+
+    // These functions exist only for compatibility with Redis, and do nothing.
     redis.set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
     let ignore = lua.create_function(|_, ()| Ok(()))?;
     redis.set("set_repl", &ignore)?;
     redis.set("log", ignore)?;
+
     for (level, name) in
         ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].iter().enumerate()
     {

@@ -1,9 +1,11 @@
-//! Memory that clients keep in use for as long as they like, or while they wait: incomplete
-//! requests, queued transactions, watched keys, subscriptions, and scripts with their replies.
+//! Limits "pinned" memory, which a client can keep allocated for a long time: incomplete requests,
+//! open transactions, watched keys, subscriptions, and waiting scripts with their replies. Each
+//! such use holds a [`Claim`].
 //!
 //! Each use has its own limit, but a tenant can have thousands of connections, so large claims also
-//! count towards a node-wide limit. A tenant may hold as much as remains free, which always leaves
-//! some memory for the next tenant. Small claims are never refused: `connections_max` bounds them.
+//! count towards a node-wide limit. A tenant may use at most half of the memory that other tenants
+//! leave free, so some always remains for the next tenant. Small claims are never refused, because
+//! `connections_max` bounds their total.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,12 +15,13 @@ use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
 use parking_lot::Mutex;
 
-/// Maximum pinned bytes per node. A node with little memory allows as little as a quarter.
+/// Maximum pinned bytes per node. On a node with little memory the limit is lower, down to a
+/// quarter of this value.
 const PINNED_BYTES_MAX: usize = 256 << 20;
 /// Claims up to this size are not counted.
 const SMALL_CLAIM_BYTES: usize = 16 * 1024;
 
-/// The memory that all connections keep in use, by tenant.
+/// Tracks how much memory each tenant's connections have pinned on this node.
 pub(crate) struct PinnedMemory {
     bytes_max: usize,
     usage: Mutex<MemoryUsage>,
@@ -31,7 +34,7 @@ struct MemoryUsage {
     bytes: usize,
 }
 
-/// Bytes that count as pinned until this is dropped.
+/// A reservation of pinned memory. Dropping it releases the bytes.
 pub(crate) struct Claim {
     pinned: Arc<PinnedMemory>,
     tenant: Option<TenantId>,
@@ -88,7 +91,8 @@ impl Claim {
         usage.charge(&self.tenant, self.bytes);
     }
 
-    /// Changes the claim and its tenant. If that is refused, the claim stays as it is.
+    /// Sets the claim's size to `bytes`, and assigns it to `tenant`. If that would exceed the
+    /// tenant's share, fails and leaves the claim unchanged.
     pub(crate) fn resize(
         &mut self,
         tenant: Option<&TenantId>,
@@ -98,13 +102,15 @@ impl Claim {
         if bytes.max(self.bytes) > SMALL_CLAIM_BYTES {
             let mut usage = self.pinned.usage.lock();
             usage.release(&self.tenant, self.bytes);
+
+            // After the change, the tenant's total must not exceed the memory that is still free.
             let tenant_bytes = usage.by_tenant.get(&tenant).copied().unwrap_or_default();
             if bytes > SMALL_CLAIM_BYTES
                 && tenant_bytes + usage.bytes + 2 * bytes > self.pinned.bytes_max
             {
                 usage.charge(&self.tenant, self.bytes);
                 let message = format!(
-                    "ERR this node has no room for {bytes} more bytes, because large requests, \
+                    "ERR this node cannot reserve {bytes} more bytes, because large requests, \
                      open transactions and waiting scripts of this tenant hold {tenant_bytes} \
                      (PINNED_BYTES_MAX). Nothing was changed: send fewer of them at once, or use \
                      another node"
@@ -113,6 +119,7 @@ impl Claim {
             }
             usage.charge(&tenant, bytes);
         }
+
         self.tenant = tenant;
         self.bytes = bytes;
         Ok(())
@@ -149,12 +156,16 @@ mod tests {
             claim.add(bytes).map(|()| claim)
         };
         let fill = |name| std::iter::from_fn(|| claim(name, 1 << 20).ok()).collect::<Vec<_>>();
+
+        // Of 256 MiB, the first tenant gets half, and the second gets half of the rest.
         let first = fill("first");
         let mut second = fill("second");
         assert_eq!((first.len(), second.len()), (128, 64));
+
         let refusal = second[0].add(1).unwrap_err();
         assert_eq!((refusal.limit(), second[0].bytes()), (Some("PINNED_BYTES_MAX"), 1 << 20));
         assert!(claim("first", SMALL_CLAIM_BYTES).is_ok());
+
         drop((first, second));
         let usage = pinned.usage.lock();
         assert_eq!((usage.bytes, usage.by_tenant.len()), (0, 0));

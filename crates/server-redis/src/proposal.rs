@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::errors::{failure_to_error, refusal_to_error};
 use crate::session_subjects::SessionSubjects;
 
-/// The method whose permission all commands need.
+/// The method name under which the permission table lists all Redis commands.
 pub(crate) const METHOD: &str = "/redis";
 /// Timeout for one command.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +27,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The replies of commands that ran together, or `None` if a guard failed.
 pub(crate) type GuardedResult = Result<Option<Vec<RedisAnswer>>, RedisError>;
 
-/// Proposes `run`, retrying while the cluster agrees on its level. It takes effect at most once.
+/// Proposes `run` as a log entry, and returns its replies. Retries while a new cluster has not yet
+/// agreed on its level. All attempts use the same request id, so `run` takes effect at most once.
 pub(crate) async fn propose(
     permit: &Permit,
     services: &Services,
@@ -40,10 +41,12 @@ pub(crate) async fn propose(
     if run.db != RunKeys::SCRIPTS_DB {
         subjects.add_to(&mut run, node, tenant);
     }
+
     let started = Instant::now();
     let id = random::random().map_err(failure_to_error)?;
     let deadline = started + COMMAND_TIMEOUT;
     let operation = Operation::RunKeys(Box::new(run));
+
     loop {
         let request = Some(RequestName { id: RequestId(id), age: DurationMs(0) });
         let tenant_id = Some(tenant.clone());
@@ -53,6 +56,7 @@ pub(crate) async fn propose(
             Ok(reply) => return into_replies(services, tenant, reply),
             Err(error) => error,
         };
+
         // A new cluster has not agreed on its level yet.
         let is_retryable = matches!(error, ProposeError::BeyondLevel { .. });
         if !is_retryable || Instant::now() + RETRY_DELAY >= deadline {
@@ -65,8 +69,9 @@ pub(crate) async fn propose(
     }
 }
 
-/// Fails if this node may have stalled for the whole [`COMMAND_TIMEOUT`] since `received`. Time
-/// spent on earlier commands of the pipeline doesn't count.
+/// Fails if this node may have been stalled for a whole [`COMMAND_TIMEOUT`] since it received the
+/// request, because the client may have given up by now. Time spent on earlier commands of the
+/// pipeline doesn't count.
 pub(crate) fn check_not_stalled(node: &Node, received: Instant) -> Result<(), RedisError> {
     deadline::for_write(node, received, Instant::now() + COMMAND_TIMEOUT)
         .map(drop)
@@ -79,26 +84,28 @@ fn into_replies(services: &Services, tenant: &TenantId, reply: Reply) -> Guarded
             services.metrics.redis.count_sessions(tenant, &result);
             result.refused.map_or(Ok(result.answers), Err)
         }
-        Ok(other) => Err(RedisError::new(&format!("ERR the node answered {other:?}"))),
+        Ok(other) => Err(RedisError::new(&format!("ERR unexpected reply: {other:?}"))),
         Err(refusal) => Err(refusal_to_error(tenant, &refusal)),
     }
 }
 
-/// Returns the level under which key commands run. Falls back to the newest level if the current
-/// level is unknown or predates keys; proposals then wait for it, or are refused.
+/// Returns the cluster's level for running key commands. If the level is unknown, or too old to
+/// support keys, returns the newest level that this node knows. A proposal then waits for the
+/// cluster's level to rise, or is refused.
 pub(crate) fn level(node: &Node) -> Level {
     let in_force = node.view(|rows, _| level::in_force(rows)).ok();
     in_force.filter(|level| *level >= Level::OF_KEYS).unwrap_or(Level::KNOWN)
 }
 
-/// Refuses a command that an older member doesn't know.
+/// Refuses a command that needs a higher level than the cluster's, because an older member could
+/// not apply it.
 pub(crate) fn check_level(node: &Node, step: &RedisCommand) -> Result<(), RedisError> {
     let is_known = step.level() == Level::OF_KEYS || step.level() <= level(node);
     is_known.then_some(()).ok_or(RedisError::BeyondLevel)
 }
 
-/// Returns a random number for commands like `SPOP`. Avoids a system call, since every command
-/// draws one.
+/// Returns a random number for commands like `SPOP`. It is called for every command, so it uses the
+/// hasher's random seed instead of a system call.
 pub(crate) fn random() -> u64 {
     RandomState::new().hash_one(())
 }

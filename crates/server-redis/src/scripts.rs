@@ -1,4 +1,4 @@
-//! Lua scripts, and transactions that contain some.
+//! Schedules Lua scripts, and transactions that contain scripts.
 //!
 //! ```text
 //!  scripts with the same first key ─▶ one draft over this node's rows ─▶ one entry ─▶ replies
@@ -6,13 +6,18 @@
 //!                                          └── a key that was read changed ┘
 //! ```
 //!
-//! Scripts run on a node, never in the state machine. Their reads become the guards of a `RunKeys`,
-//! and their writes become its steps. Scripts that wait for the same key run in sequence over one
-//! draft, so many increments of one counter cost a single entry.
+//! Scripts run on a node, never in the state machine. They work on a draft: an uncommitted copy of
+//! the keys that they touch. Their writes become the steps of a `RunKeys` command. Their reads
+//! become its guards, which make it fail if one of those keys has changed. Scripts that wait for
+//! the same key run in sequence over one draft, so many increments of one counter cost a single log
+//! entry.
 //!
-//! Across regions, each entry takes a round trip. There a script first runs optimistically without
-//! a read barrier, since its guards validate the reads. The scripts of a pipeline share a draft
-//! regardless of their keys, and scripts on a contended key [run at the leader](relay).
+//! In a cluster that spans regions, each log entry takes a long round trip. Three optimizations
+//! apply there:
+//!
+//! - A script first runs without a read barrier, since its guards validate the reads.
+//! - The scripts of a pipeline share a draft regardless of their keys.
+//! - Scripts on a contended key [run at the leader](relay).
 
 mod batch;
 mod cache;
@@ -48,7 +53,8 @@ use contended::ContendedKeys;
 use key_worker::KeyWorker;
 use threads::ScriptThreads;
 
-/// How long a script waits for its first key and for a thread.
+/// Timeout for a script to start. It waits for earlier scripts with the same first key, and for a
+/// free thread.
 const SCRIPT_WAIT_MAX: Duration = COMMAND_TIMEOUT;
 
 /// A command of a transaction.
@@ -92,8 +98,9 @@ impl Job {
         Self { items, guards, disconnect, permit, deadline, relay_term: None }
     }
 
-    /// Returns whether this node has lost the leadership under which the job was relayed. The
-    /// caller may have moved on.
+    /// Returns whether this is a relayed job, and this node is no longer the leader of the term in
+    /// which it received the job. Such a job must not run, because its sender may have given up on
+    /// it.
     fn is_outdated(&self, node: &Node) -> bool {
         self.relay_term.is_some_and(|term| node.leader_term() != Some(term))
     }
@@ -108,21 +115,22 @@ impl Job {
     }
 }
 
-/// The queued jobs of one connection, which has at most one such entry.
+/// The jobs that one connection has queued together. A connection has at most one such group queued
+/// at a time.
 struct QueuedJobs {
     /// The jobs in order; never empty.
     jobs: Vec<Arc<Job>>,
     /// Whether the jobs may still be relayed to the leader.
     may_relay: bool,
-    /// Receives the results of the first jobs. An empty list means that the jobs must be
-    /// rescheduled.
+    /// Sends back the results of the leading jobs that have run. An empty list tells the connection
+    /// to schedule the jobs again.
     results: oneshot::Sender<Vec<GuardedResult>>,
 }
 
 /// Identifies a job queue by tenant, database and first key.
 type QueueKey = (TenantId, u8, Bytes);
 
-/// The scripts of all connections: their texts, and the jobs that wait for a key.
+/// The script state that all connections share: the source cache, the job queues and the threads.
 pub(crate) struct Scripts {
     pinned: Arc<PinnedMemory>,
     subjects: Arc<SessionSubjects>,
@@ -151,8 +159,9 @@ impl Scripts {
         })
     }
 
-    /// Runs the first of a connection's jobs when its key is free, and as many of the following
-    /// ones as can share its entry. Returns their results, at least one. `None`: a guard failed.
+    /// Runs the first of a connection's jobs after earlier jobs on the same key, together with as
+    /// many of the following jobs as can share its log entry. Returns one result for each job that
+    /// ran, and always at least one. A result of `Ok(None)` means that a guard failed.
     pub(crate) async fn run(
         self: &Arc<Self>,
         services: &Arc<Services>,
@@ -174,7 +183,9 @@ impl Scripts {
         let Some(queue_key) = jobs.first().map(|job| (tenant.clone(), db, job.key())) else {
             return Vec::new();
         };
-        // A job on another busy key would conflict with the jobs queued for that key.
+
+        // Stop at the first job whose key is different and is either contended or has its own
+        // queue. It would conflict with the other jobs on that key.
         let may_join = |job: &Job| {
             let job_key = (tenant.clone(), db, job.key());
             job_key == queue_key
@@ -182,6 +193,7 @@ impl Scripts {
         };
         let mut jobs: Vec<Arc<Job>> = jobs.into_iter().take_while(may_join).map(Arc::new).collect();
         let same_key_count = jobs.iter().take_while(|job| job.key() == queue_key.2).count();
+
         loop {
             if may_relay && self.contended.has(&queue_key) {
                 match relay::send_to_leader(self, services, &queue_key, &jobs[..same_key_count])
@@ -191,6 +203,7 @@ impl Scripts {
                     None => may_relay = false,
                 }
             }
+
             let (results, receiver) = oneshot::channel();
             self.enqueue(
                 services,
@@ -198,12 +211,13 @@ impl Scripts {
                 QueuedJobs { jobs: jobs.clone(), may_relay, results },
             );
             match receiver.await {
+                // The worker asks for rescheduling. Retry with only the jobs on this queue's key.
                 Ok(results) if results.is_empty() && !jobs[0].is_outdated(&services.node) => {
                     jobs.truncate(same_key_count)
                 }
                 Ok(results) => return results,
                 Err(_) => {
-                    return vec![Err(RedisError::new("ERR the script ended without an answer"))];
+                    return vec![Err(RedisError::new("ERR the script ended without a reply"))];
                 }
             }
         }
@@ -213,6 +227,7 @@ impl Scripts {
         let mut waiting = self.waiting.lock();
         let is_first = !waiting.contains_key(queue_key);
         waiting.entry(queue_key.clone()).or_default().push_back(jobs);
+
         if is_first {
             // The worker also runs other clients' scripts, so it must outlive this request.
             let scripts = Arc::clone(self);

@@ -13,16 +13,17 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::codegen::http::HeaderMap;
 
-/// A call that takes longer is logged.
+/// A traced call that takes longer than this is logged as slow.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// Maximum log lines per second. A cluster without a leader fails thousands of calls.
+/// Rate limit for logging slow and failed calls. Without it, a cluster that has no leader would
+/// flood the log with thousands of failures.
 const LOG_LINES_PER_SECOND_MAX: u32 = 10;
 
 /// The trace context of a call. It displays as the trace id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Trace {
     id: [u8; 16],
-    /// The caller's span.
+    /// The id of the caller's span, which is the parent of this node's span.
     pub(crate) parent: [u8; 8],
     /// Whether the caller records the trace.
     pub(crate) is_sampled: bool,
@@ -35,13 +36,15 @@ impl Trace {
         Self::parse(headers.get("traceparent")?.to_str().ok()?)
     }
 
-    /// Parses the value of a `traceparent` header.
+    /// Parses the value of a `traceparent` header: `version-traceid-parentid-flags`, all in
+    /// lowercase hexadecimal. Returns `None` if it is invalid.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
         let version = parts.next()?;
         let id = parts.next()?;
         let parent = parts.next()?;
         let flags = parts.next()?;
+
         let is_hex = |part: &str, len| {
             part.len() == len && part.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'))
         };
@@ -53,6 +56,8 @@ impl Trace {
             && is_hex(flags, 2)
             && is_valid_version
             && has_valid_end;
+
+        // The standard forbids a trace id of all zeros.
         let id = hex::decode_array(id).filter(|id| is_valid && *id != [0; 16])?;
         let parent = hex::decode_array(parent)?;
         let is_sampled = hex::decode_array(flags).is_some_and(|[flags]: [u8; 1]| flags & 1 == 1);
@@ -75,10 +80,12 @@ pub(crate) fn log_if_slow_or_failed(
 ) {
     let server_errors = [Code::Unavailable, Code::DeadlineExceeded, Code::Internal, Code::Unknown];
     let failure = failure.filter(|failure| server_errors.contains(&failure.code));
+    // These operations wait by design, so they never count as slow.
     let is_blocking = matches!(kind, Kind::Acquire | Kind::Await);
     if failure.is_none() && (elapsed < SLOW_CALL_THRESHOLD || is_blocking) || !may_log() {
         return;
     }
+
     let operation = kind.label();
     let took_ms = elapsed.as_millis() as u64;
     match failure {
@@ -91,6 +98,7 @@ pub(crate) fn log_if_slow_or_failed(
 
 /// Returns whether the rate limit allows another log line.
 fn may_log() -> bool {
+    // The start of the current one-second window, and the number of lines in that window.
     static LINES: Mutex<(Option<Instant>, u32)> = Mutex::new((None, 0));
     let mut lines = LINES.lock();
     let now = Instant::now();
@@ -98,6 +106,7 @@ fn may_log() -> bool {
     {
         *lines = (Some(now), 0);
     }
+
     lines.1 += 1;
     lines.1 <= LOG_LINES_PER_SECOND_MAX
 }
@@ -112,6 +121,7 @@ mod tests {
         let id = "4bf92f3577b34da6a3ce929d0e0e4736";
         assert_eq!(trace_id(&format!("00-{id}-00f067aa0ba902b7-01")).as_deref(), Some(id));
         assert_eq!(trace_id(&format!("01-{id}-00f067aa0ba902b7-01-more")).as_deref(), Some(id));
+
         for invalid in [
             String::new(),
             id.to_owned(),

@@ -4,7 +4,8 @@
 //! child spans are this node's steps: the log write with its fsync, and applying the command. The
 //! gaps between them are waits for the leader or a quorum.
 //!
-//! No call waits for the collector. Spans that it does not accept are lost, and counted.
+//! Calls never wait for the collector. If the collector does not accept spans, they are dropped and
+//! counted as lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,10 +32,10 @@ use crate::traces::context::Trace;
 const EXPORT_ATTEMPTS_MAX: u32 = 4;
 /// Upper limit for a collector's `Retry-After`.
 const EXPORT_BACKOFF_MAX: Duration = Duration::from_secs(300);
-/// Calls in one message; more are dropped.
+/// Maximum number of calls in one export request. Further calls in the same interval are dropped.
 const BATCH_CALLS_MAX: usize = 2_000;
 
-/// A call that has ended.
+/// The timing and result of a traced call, from which its spans are built.
 pub(crate) struct TracedCall {
     pub(crate) trace: Trace,
     pub(crate) kind: Kind,
@@ -50,6 +51,7 @@ pub struct SpanExporter {
     collector: Collector,
     transport: Transport,
     clock: Arc<dyn Clock>,
+    /// Completed calls that wait for the next export.
     ended: Mutex<Vec<TracedCall>>,
     lost: Arc<AtomicU64>,
 }
@@ -61,10 +63,12 @@ impl SpanExporter {
         Arc::new(Self { collector, transport, clock, ended: Mutex::default(), lost })
     }
 
+    /// Queues a completed call for export if its trace is sampled. Drops it if the batch is full.
     pub(crate) fn add(&self, call: TracedCall) {
         if !call.trace.is_sampled {
             return;
         }
+
         let mut ended = self.ended.lock();
         if ended.len() < BATCH_CALLS_MAX {
             ended.push(call);
@@ -73,7 +77,8 @@ impl SpanExporter {
         }
     }
 
-    /// Exports until it is dropped.
+    /// Sends the queued calls to the collector once per export interval, until the future is
+    /// dropped.
     pub async fn run(self: Arc<Self>, node: Node) {
         let mut is_failing = false;
         loop {
@@ -82,6 +87,7 @@ impl SpanExporter {
             if calls.is_empty() {
                 continue;
             }
+
             let spans = self.spans(&node, &calls);
             let count = spans.len() as u64;
             let (lost, why) =
@@ -89,6 +95,8 @@ impl SpanExporter {
                     Ok(response) => (rejected_spans(&response).min(count), response),
                     Err(error) => (count, error),
                 };
+
+            // Log only the first of consecutive failures.
             if lost > 0 && !is_failing {
                 let url = origin(&self.collector.uri);
                 warn!(url, lost, %why, "the collector did not accept spans: they are lost");
@@ -108,13 +116,15 @@ impl SpanExporter {
             *request.method_mut() = Method::POST;
             *request.uri_mut() = uri.clone();
             request.headers_mut().clone_from(headers);
+
             let mut backoff = Duration::from_secs(1 << attempt);
             match HttpResponse::fetch(&self.transport, request, *timeout, true).await {
                 Ok(HttpResponse { status, body_excerpt, .. }) if status.is_success() => {
                     return Ok(body_excerpt);
                 }
                 Ok(HttpResponse { status, body_excerpt, retry_delay }) => {
-                    failure = format!("it answered {status}: {body_excerpt}");
+                    failure = format!("the collector responded with {status}: {body_excerpt}");
+                    // OTLP allows a retry only after these statuses.
                     if !matches!(status.as_u16(), 429 | 502..=504) {
                         break;
                     }
@@ -127,10 +137,13 @@ impl SpanExporter {
         Err(failure)
     }
 
+    /// Builds a server span for each call, with child spans for the log write and for applying it.
     fn spans(&self, node: &Node, calls: &[TracedCall]) -> Vec<Value> {
         let now = Instant::now();
         let wall = u128::from(self.clock.wall().0) * 1_000_000;
+        // Converts a monotonic instant to Unix nanoseconds.
         let at = |at: Instant| (wall - now.duration_since(at).as_nanos().min(wall)).to_string();
+
         let mut spans = Vec::new();
         for call in calls {
             let id = span_id();
@@ -145,19 +158,23 @@ impl SpanExporter {
                     "endTimeUnixNano": at(times.1),
                 })
             };
+
             let path = call.kind.path().trim_start_matches('/');
             let parent = hex::encode(&call.trace.parent);
             // Span kind 2 is `SERVER`, and 1 is `INTERNAL`.
             let mut server_span = span(&id, &parent, path, 2, (call.received, call.ended));
             if let Some(failure) = &call.failure {
+                // Status code 2 is `ERROR`.
                 server_span["status"] = json!({ "code": 2, "message": failure.reason });
             }
+
             let (service, method) = path.split_once('/').unwrap_or_default();
             let rpc = [("rpc.system", "grpc"), ("rpc.service", service), ("rpc.method", method)];
             let position = call.position.map(|position| position.to_string());
             let position = position.as_deref().map(|position| ("jeton.position", position));
             server_span["attributes"] = position.into_iter().chain(rpc).map(attribute).collect();
             spans.push(server_span);
+
             let steps = call.position.and_then(|position| node.times(position)).unwrap_or_default();
             for (name, times) in [("write the log", steps.written), ("apply", steps.applied)] {
                 spans.extend(times.map(|times| span(&span_id(), &id, name, 1, times)));
@@ -176,10 +193,13 @@ impl SpanExporter {
             ("service.instance.id", &id),
             ("jeton.cluster", &cluster),
         ];
+
+        // Configured resource attributes override the defaults.
         let configured = &self.collector.resource;
         let defaults = defaults.into_iter().filter(|(key, _)| !configured.contains_key(*key));
         let configured = configured.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let attributes: Value = defaults.chain(configured).map(attribute).collect();
+
         let scope = json!({ "scope": { "name": "jeton" }, "spans": spans });
         let resource = json!({ "attributes": attributes });
         json!({ "resourceSpans": [{ "resource": resource, "scopeSpans": [scope] }] })
@@ -190,8 +210,8 @@ fn attribute((key, value): (&str, &str)) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 
-/// Extracts the count from `partialSuccess`. The response may be truncated, so it isn't parsed as
-/// JSON.
+/// Returns how many spans the collector rejected, from `partialSuccess` in its response. The
+/// response may be truncated, so it is searched as text instead of parsed as JSON.
 fn rejected_spans(response: &str) -> u64 {
     let (_, rest) = response.split_once("\"rejectedSpans\"").unwrap_or_default();
     let mut number = rest.trim_start_matches([':', ' ', '"']).split(|c: char| !c.is_ascii_digit());

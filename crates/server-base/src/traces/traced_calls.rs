@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::traces::context::Trace;
 use crate::traces::otlp::TracedCall;
 
-/// The traced calls of one stream or unary call, by their tags.
+/// The in-flight traced calls of one stream or unary call, keyed by the tag of their operation.
 #[derive(Default)]
 pub struct TracedCalls(Mutex<HashMap<u64, TracedCall>>);
 
@@ -23,11 +23,14 @@ impl TracedCalls {
         if trace.is_none() && operations.iter().all(|operation| operation.traceparent.is_empty()) {
             return;
         }
+
         let mut calls = self.0.lock();
         for operation in operations {
             let Some(trace) = Trace::parse(&operation.traceparent).or(trace) else { continue };
             let Some(request) = &operation.request else { continue };
+
             let kind = Kind::from_request(request);
+            // The next three values are placeholders until the call completes.
             let ended = received;
             let position = None;
             let failure = None;
@@ -36,12 +39,13 @@ impl TracedCalls {
         }
     }
 
-    /// Records where the commands of operations are in the log.
+    /// Records the log position of each operation's command. Takes pairs of tag and position.
     pub(crate) fn record_positions(&self, positions: impl Iterator<Item = (u64, Position)>) {
         let mut calls = self.0.lock();
         if calls.is_empty() {
             return;
         }
+
         for (tag, position) in positions {
             if let Some(call) = calls.get_mut(&tag) {
                 call.position = Some(position);
@@ -49,12 +53,14 @@ impl TracedCalls {
         }
     }
 
-    /// Removes and returns the calls that these results answer.
+    /// Stops tracking the calls that `results` belong to, and returns them with their end time and
+    /// any failure.
     pub(crate) fn end(&self, results: &[v1::OperationResult]) -> Vec<TracedCall> {
         let mut calls = self.0.lock();
         if calls.is_empty() {
             return Vec::new();
         }
+
         let ended = Instant::now();
         let completed = results.iter().filter_map(|result| {
             let call = calls.remove(&result.tag)?;

@@ -13,6 +13,7 @@ use jeton_wire::oauth_client::RequestedClient;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, oauth_client as wire, refusal};
 
+/// Registers the service's methods in `table`.
 pub fn methods(table: MethodTable) -> MethodTable {
     table.method(set_oauth_client).method(remove_oauth_client).method(list_oauth_clients)
 }
@@ -22,20 +23,24 @@ async fn set_oauth_client(
 ) -> MethodResult<pb::SetOauthClientResponse> {
     let RequestedClient { tenant, id, client, secrets, version } =
         wire::from_pb(call.request.client.as_ref())?;
+
     let before = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
     let current_version = before.as_ref().map_or(0, |stored| stored.version);
     if current_version != version {
         return Err(refusal::failure(Refusal::VersionMismatch { version: current_version }));
     }
+
     let before = before.map(|stored| stored.client.secrets).unwrap_or_default();
     let secrets = merge_api_keys(&call.services.node, "client.secrets", &before, &secrets)?;
     let client = OauthClient { secrets, ..client };
+
     let tenant_id = tenant.clone();
     let client_id = id.clone();
     let set = Some(client.clone());
     let set = SetOauthClient { tenant: tenant_id, id: client_id, client: set, version };
     let set = Operation::SetOauthClient(Box::new(set));
     let version = call.change(set).await?;
+
     let client = wire::to_pb(&tenant, &id, &KeptOauthClient { client, version });
     Ok(pb::SetOauthClientResponse { client: Some(client) })
 }
@@ -46,13 +51,16 @@ async fn remove_oauth_client(
     let (tenant, id) = wire::decode_ids(&call.request.tenant, &call.request.id, "")?;
     let version = call.request.version;
     let stored = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
-    // The streams go first. Receivers need not be registered as clients, so after a crash nothing
-    // would show that this one was removed.
+
+    // Release the client's Shared Signals streams before removing the client. In the opposite
+    // order, a crash could leave streams behind that can't be recognized as orphans, because a
+    // receiver need not be a registered client.
     let streams = if stored.is_some_and(|stored| stored.version == version) {
         release_client_streams(&call, &tenant, &id).await?
     } else {
         Vec::new()
     };
+
     let set = SetOauthClient { tenant, id, client: None, version };
     call.change(Operation::SetOauthClient(Box::new(set))).await?;
     Ok(pb::RemoveOauthClientResponse { streams })

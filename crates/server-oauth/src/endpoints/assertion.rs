@@ -24,15 +24,16 @@ use crate::jwt::verify::Verification;
 
 /// The required value of `client_assertion_type`.
 pub(super) const TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
-/// How far the clocks of clients may differ from this node's, in seconds.
+/// Tolerated difference between a client's clock and this node's clock, in seconds.
 const CLOCK_SKEW_S: f64 = 60.0;
-/// How long an assertion may be valid, in seconds.
+/// Maximum lifetime of an assertion, in seconds.
 const ASSERTION_LIFETIME_S_MAX: f64 = 3_600.0;
 
 /// Where an assertion was presented.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AssertionSource {
-    /// As `client_assertion`: its `iss` is the client (OpenID Connect Core §9).
+    /// In the form parameter `client_assertion`. The assertion's `iss` must be the client's id
+    /// (OpenID Connect Core §9).
     InForm,
     /// As the bearer token of Global Token Revocation: its `iss` may be the URL of a provider.
     AsBearer,
@@ -41,7 +42,8 @@ pub(super) enum AssertionSource {
 /// An assertion that was accepted.
 pub(super) struct Assertion {
     pub(super) client: Arc<GatewayClient>,
-    /// Its `iss`, if that is the URL of an identity provider.
+    /// The assertion's `iss` if it is the URL of an identity provider, or `None` if it is the
+    /// client's id.
     pub(super) provider: Option<String>,
 }
 
@@ -53,12 +55,14 @@ pub(super) async fn verify(
     source: AssertionSource,
 ) -> Result<Assertion, OAuthError> {
     let UnauthenticatedRequest { endpoints, tenant, request, .. } = incoming;
-    // The unverified `sub` only selects the keys.
+
+    // Read `sub` before verifying the signature. It is used only to select the client's keys.
     let unverified = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
     let unverified =
         unverified.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
     let unverified =
         unverified.as_ref().and_then(|claims| claims.get("sub")?.as_str()).unwrap_or_default();
+
     let verified =
         endpoints.clients.with_keys(tenant, unverified).find_map(|client| {
             match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
@@ -69,6 +73,7 @@ pub(super) async fn verify(
             }
         });
     let Some((client, kind, claims)) = verified else { return Err(OAuthError::invalid_client()) };
+
     if !is_assertion_type(kind.as_deref(), source) {
         return Err(OAuthError::assertion("has the typ of another kind of token: send JWT"));
     }
@@ -79,21 +84,24 @@ pub(super) async fn verify(
         }
         _ => return Err(OAuthError::assertion("must have the client's id as iss")),
     };
+
     let now = endpoints.clients.now().0 as f64 / 1_000.0;
     let Some(validity) = validity_if_current(&claims, now) else {
-        return Err(OAuthError::assertion("has expired, is not valid yet, or is for over an hour"));
+        return Err(OAuthError::assertion("has expired, is not valid yet, or lasts over an hour"));
     };
+
     if !has_valid_audience(endpoints, &client, &claims, request.uri.path())? {
         let message = "names another server in aud: it must be the tenant's issuer, or this URL";
         return Err(OAuthError::assertion(message));
     }
+
     let jti = claims.text("jti").ok_or_else(|| OAuthError::assertion("has no jti"))?;
     consume_jti(incoming, &client, jti, validity).await?;
     Ok(Assertion { client, provider })
 }
 
-/// Whether a header's `typ` is that of an assertion. The same key may sign other tokens (RFC 8725
-/// §3.11).
+/// Returns whether `kind`, the JWT header's `typ`, is allowed for an assertion. This keeps other
+/// tokens that are signed with the same key from passing as assertions (RFC 8725 §3.11).
 fn is_assertion_type(kind: Option<&str>, source: AssertionSource) -> bool {
     match kind.unwrap_or_default().to_ascii_lowercase().trim_start_matches("application/") {
         "" | "jwt" | "client-authentication+jwt" => true,
@@ -112,7 +120,8 @@ fn validity_if_current(claims: &Claims, now: f64) -> Option<Range<f64>> {
         .then_some(valid_from..expires_at)
 }
 
-/// Fails if the client has used this `jti` before, at any node.
+/// Records the assertion's `jti` in the cluster to prevent replay. Fails if the client has used
+/// this `jti` before, at any node.
 async fn consume_jti(
     unauthenticated: UnauthenticatedRequest<'_>,
     client: &GatewayClient,
@@ -128,9 +137,11 @@ async fn consume_jti(
         issuer: client.id.clone(),
         key: Bytes::copy_from_slice(&Sha256::digest(jti)[..16]),
         expires_at_unix_ms: ((validity.end + CLOCK_SKEW_S) * 1_000.0) as u64,
-        // An `iat` beside an `nbf` is not verified, so it doesn't limit the first use.
+        // Use the start of the validity instead of `iat`. If the assertion has an `nbf`, its `iat`
+        // is not verified, so it may have been used before `iat`.
         issued_at_unix_ms: Some((validity.start * 1_000.0) as u64),
     };
+
     let caller = client_caller(client, request, is_revocation);
     match unary::execute_for_caller(&endpoints.dispatcher, &caller, deadline, seen).await?.refusal {
         Some(_) => Err(OAuthError::assertion(
@@ -141,8 +152,8 @@ async fn consume_jti(
     }
 }
 
-/// Returns whether `aud` names this server. Ignores the `Host` header, which a caller could forge
-/// to use another server's assertion.
+/// Returns whether `aud` contains the tenant's issuer URL or this endpoint's URL. Ignores the
+/// `Host` header, which a caller could forge to use an assertion that was meant for another server.
 fn has_valid_audience(
     endpoints: &Endpoints,
     client: &GatewayClient,
@@ -153,6 +164,7 @@ fn has_valid_audience(
     let stored =
         read_state(&endpoints.dispatcher.services().node, |rows, _| issuer::load(rows, &tenant))?;
     let Some(stored) = stored else { return Ok(false) };
+
     let accepted_urls =
         [stored.issuer.url.to_string(), format!("{}{path}", stored.issuer.endpoints)];
     let accepted_urls = accepted_urls.map(|url| url.trim_end_matches('/').to_owned());

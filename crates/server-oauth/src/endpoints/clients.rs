@@ -1,8 +1,8 @@
 //! Authenticates clients: by `client_secret_basic` or `client_secret_post` (RFC 6749 §2.3.1), by
 //! their TLS certificate (`tls_client_auth`, RFC 8705 §2.1), or public clients by their id alone.
 //!
-//! In the header, id and secret should be form-encoded. Many clients don't do that, so both are
-//! also tried without decoding.
+//! The standard requires the id and secret in the `Authorization` header to be form-encoded. Many
+//! clients don't encode them, so they are also tried without decoding.
 
 use std::sync::Arc;
 
@@ -23,15 +23,16 @@ use super::error::OAuthError;
 use crate::endpoints::settings::{GatewayClient, SecretHash};
 use crate::jwt::verify::TokenVerifier;
 
-/// Longest credentials in a header, before base64.
+/// Maximum length of HTTP Basic credentials after base64 decoding, in bytes.
 const BASIC_BYTES_MAX: usize = 2_048;
 
-/// Authenticates OAuth clients. Holds the clients in this node's settings, and the clock by which
-/// stored clients' secrets expire.
+/// Authenticates OAuth clients, both those configured in this node's settings and those stored in
+/// the cluster.
 pub struct Clients {
     configured: Vec<Arc<GatewayClient>>,
     /// Public keys of the clients that authenticate with assertions.
     pub(super) keys: TokenVerifier,
+    /// The clock for checking whether secrets and assertions have expired.
     clock: Arc<dyn Clock>,
 }
 
@@ -65,11 +66,13 @@ impl Credentials {
         let Some(presented) = &self.secret else { return client.kind == OauthKind::Public };
         let is_active = |secret: &&ApiKey| secret.ends_at.is_none_or(|at| at > now);
         let active = client.secrets.iter().filter(is_active);
+        // Compare all secrets without short-circuiting, so that timing doesn't reveal which
+        // matched.
         active.fold(false, |found, secret| found | (SecretHash(secret.hash.0) == *presented))
     }
 }
 
-/// Converts a stored client into the type of configured clients.
+/// Converts a client from the cluster's state into a [`GatewayClient`], without its secrets.
 fn from_stored(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClient {
     let OauthClient { kind, revoke, introspect, access_token_kind, secrets: _ } = client;
     let access_token_kind = access_token_kind.map(|kind| kind.to_string());
@@ -132,6 +135,7 @@ impl Clients {
         find_stored: impl Fn(&ClientId) -> Result<Vec<Client>, OAuthError>,
     ) -> Result<Arc<GatewayClient>, OAuthError> {
         let candidates = parse_credentials(headers, form)?;
+
         // All clients are compared, so that the duration doesn't reveal which ids exist.
         let is_match = |client: &&Arc<GatewayClient>| {
             let matches_client =
@@ -142,6 +146,8 @@ impl Clients {
             is_valid & tenant.is_none_or(|tenant| client.tenant == tenant)
         };
         let mut found: Vec<_> = self.configured.iter().filter(is_match).cloned().collect();
+
+        // Search the cluster's state only while no client has matched.
         let now = self.now();
         for credentials in &candidates {
             let Some(id) = ClientId::new(&credentials.id).ok().filter(|_| found.is_empty()) else {
@@ -154,10 +160,12 @@ impl Clients {
                 }
             }
         }
+
         match &found[..] {
             [client] => Ok(Arc::clone(client)),
             [] => Err(OAuthError::invalid_client()),
-            // Secrets identify the tenant, ids and certificates don't.
+            // Clients of several tenants match. Unlike a secret, a public client's id or a
+            // certificate doesn't identify the tenant.
             _ => Err(OAuthError::which_tenant()),
         }
     }
@@ -171,18 +179,22 @@ fn parse_credentials(headers: &HeaderMap, form: &Form) -> Result<Vec<Credentials
     if another.is_some() {
         return Err(OAuthError::two_methods());
     }
+
     let id = form.get("client_id");
     let secret = form.get("client_secret");
+    // Without the header, the credentials must be in the form.
     let Some(header) = header else {
         let id = id.ok_or_else(OAuthError::invalid_client)?;
         return Ok(vec![Credentials::new(id, secret.unwrap_or_default())]);
     };
+
     if secret.is_some() {
         return Err(OAuthError::two_methods());
     }
     let mut candidates =
         parse_basic_auth(header.as_bytes()).ok_or_else(OAuthError::invalid_client)?;
-    // Some clients also send their id in the form.
+
+    // Some clients also send their id in the form. It must match the id in the header.
     candidates.retain(|credentials| id.is_none_or(|id| id == credentials.id.as_str()));
     if candidates.is_empty() {
         return Err(OAuthError::two_methods());
@@ -190,13 +202,15 @@ fn parse_credentials(headers: &HeaderMap, form: &Form) -> Result<Vec<Credentials
     Ok(candidates)
 }
 
-/// Decodes id and secret, which are joined by a colon and encoded in base64.
+/// Parses an HTTP Basic header. Returns the credentials both with and without form decoding, or
+/// `None` if the header is malformed.
 fn parse_basic_auth(header: &[u8]) -> Option<Vec<Credentials>> {
     let space = header.iter().position(|b| *b == b' ')?;
     let (scheme, text) = header.split_at(space);
     if !scheme.eq_ignore_ascii_case(b"basic") {
         return None;
     }
+
     let text = text.trim_ascii();
     if text.len() > BASIC_BYTES_MAX / 3 * 4 {
         return None;
@@ -204,13 +218,16 @@ fn parse_basic_auth(header: &[u8]) -> Option<Vec<Credentials>> {
     let mut decoded = Zeroizing::new([0; BASIC_BYTES_MAX]);
     let len = STANDARD.decode_slice(text, &mut decoded[..]).ok()?;
     let decoded = &decoded[..len];
+
     let colon = decoded.iter().position(|b| *b == b':')?;
     let id = &decoded[..colon];
     let secret = &decoded[colon + 1..];
+
     let encoded = form::decode(id).zip(form::decode(secret));
     let encoded = encoded.map(|(id, secret)| Credentials::new(&id, &secret));
     let plain = std::str::from_utf8(id).ok().zip(std::str::from_utf8(secret).ok());
     let plain = plain.map(|(id, secret)| Credentials::new(id, secret));
+
     let candidates: Vec<_> = encoded.into_iter().chain(plain).collect();
     (!id.is_empty() && !candidates.is_empty()).then_some(candidates)
 }
@@ -265,7 +282,8 @@ mod tests {
             let value = format!("Basic {}", STANDARD.encode(text));
             headers.insert(AUTHORIZATION, value.parse().expect("a header value"));
         }
-        let form = Form::parse(form.as_bytes()).expect("a good form");
+
+        let form = Form::parse(form.as_bytes()).expect("the form is valid");
         match clients().authenticate(tenant, &headers, &form, None, no_stored_clients) {
             Ok(client) => client.tenant.clone(),
             Err(error) => format!("{error:?}").split('"').nth(1).unwrap_or_default().to_owned(),
@@ -283,7 +301,7 @@ mod tests {
         assert_eq!(
             authenticate(None, Some("plain:p%q+s/=="), ""),
             "acme",
-            "as many clients send it"
+            "a secret without form encoding must be accepted"
         );
     }
 
@@ -292,6 +310,7 @@ mod tests {
         assert_eq!(authenticate(None, None, "client_id=app"), "acme");
         assert_eq!(authenticate(None, Some("app:"), ""), "acme");
         assert_eq!(authenticate(None, None, "client_id=app&client_secret=s1"), "invalid_client");
+        // Two tenants have a public client named `both`, so the path must name the tenant.
         assert_eq!(authenticate(None, None, "client_id=both"), "invalid_request");
         assert_eq!(authenticate(Some("other"), None, "client_id=both"), "other");
     }
@@ -333,28 +352,34 @@ mod tests {
         let soon = Some(UnixMs(now.0 + 3_600_000));
         let secrets =
             vec![secret(1, "past", Some(now)), secret(2, "old", soon), secret(3, "new", None)];
+
         let find_stored = |id: &ClientId| -> LookupResult {
             let client = OauthClient { secrets: secrets.clone(), ..OauthClient::default() };
             let stored = KeptOauthClient { client, version: 1 };
             let expected = ["kept", "web"].contains(&id.as_str());
-            let tenant = TenantId::new("acme").expect("a name");
+            let tenant = TenantId::new("acme").expect("the tenant name is valid");
             Ok(Vec::from_iter(expected.then(|| (tenant, id.clone(), stored))))
         };
+
+        // Returns the client's id, and whether the client comes from the settings.
         let authenticate = |tenant, form: &str| {
-            let form = Form::parse(form.as_bytes()).expect("a good form");
+            let form = Form::parse(form.as_bytes()).expect("the form is valid");
             let found = clients().authenticate(tenant, &HeaderMap::new(), &form, None, find_stored);
             found.ok().map(|client| (client.id.clone(), client.secret_sha256.is_some()))
         };
+
         for secret in ["old", "new"] {
             let form = format!("client_id=kept&client_secret={secret}");
             assert_eq!(authenticate(None, &form), Some(("kept".to_owned(), false)));
             assert_eq!(authenticate(Some("acme"), &form), Some(("kept".to_owned(), false)));
             assert_eq!(authenticate(Some("other"), &form), None);
         }
+
         for form in ["client_id=kept&client_secret=past", "client_id=kept", "client_id=no"] {
             assert_eq!(authenticate(None, form), None, "{form}");
         }
-        // A client in the settings stays valid beside one with the same name in the cluster.
+
+        // If the settings and the cluster both have a client named `web`, either secret works.
         let configured = Some(("web".to_owned(), true));
         assert_eq!(authenticate(None, "client_id=web&client_secret=s1"), configured);
         assert_eq!(
@@ -370,6 +395,7 @@ mod tests {
             "invalid_request"
         );
         assert_eq!(authenticate(None, Some("web:s1"), "client_id=other"), "invalid_request");
+
         let mut headers = HeaderMap::new();
         for _ in 0..2 {
             headers.append(AUTHORIZATION, "Basic d2ViOnMx".parse().expect("a header value"));
@@ -391,6 +417,7 @@ mod tests {
                 clients().authenticate(None, &headers, &Form::default(), None, no_stored_clients);
             assert!(found.is_err(), "{header}");
         }
+
         assert!(parse_basic_auth(b"basic d2ViOnMx").is_some(), "the scheme's case doesn't matter");
         let long = format!("Basic {}", "A".repeat(100_000));
         assert!(parse_basic_auth(long.as_bytes()).is_none());

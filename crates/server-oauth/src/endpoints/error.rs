@@ -13,7 +13,7 @@ use tracing::error;
 /// The default `Retry-After`, in seconds.
 const RETRY_AFTER_S: u64 = 1;
 
-/// A refused request.
+/// An OAuth error response: the HTTP status, the `error` code and the `error_description`.
 #[derive(Debug)]
 pub(super) struct OAuthError {
     status: StatusCode,
@@ -120,7 +120,8 @@ errors! {
 }
 
 impl From<Failure> for OAuthError {
-    /// RFC 7009 §2.2.1: after 503 the client must assume that the token still exists.
+    /// Maps temporary failures to 503 or 429 with `Retry-After`. After a 503, the client must
+    /// assume that the token still exists (RFC 7009 §2.2.1).
     fn from(failure: Failure) -> Self {
         let (status, message) = match failure.code {
             Code::PermissionDenied => {
@@ -143,7 +144,7 @@ impl From<Failure> for OAuthError {
                 let message = "this node is not ready, or stood still: try again";
                 (StatusCode::SERVICE_UNAVAILABLE, message.to_owned())
             }
-            // The message names the limit.
+            // Pass the failure's message on, because it names the limit that was exceeded.
             Code::ResourceExhausted if failure.reason == reason::OVERLOADED => {
                 (StatusCode::TOO_MANY_REQUESTS, description(&failure))
             }
@@ -159,6 +160,7 @@ impl From<Failure> for OAuthError {
                 return Self::server();
             }
         };
+
         let delay = failure.retry_after.map_or(RETRY_AFTER_S, |delay| delay.as_secs() + 1);
         let error = Self::new(status, "temporarily_unavailable", message);
         Self { retry_after_s: Some(delay), ..error }
@@ -185,6 +187,7 @@ impl IntoResponse for OAuthError {
         let body = json!({ "error": self.error, "error_description": self.description });
         let json = [(CONTENT_TYPE, "application/json")];
         let mut response = (self.status, json, NO_CACHE_HEADERS, body.to_string()).into_response();
+
         let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
             let basic = HeaderValue::from_static("Basic realm=\"jeton\", charset=\"UTF-8\"");

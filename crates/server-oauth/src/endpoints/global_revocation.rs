@@ -1,18 +1,19 @@
-//! Global Token Revocation (draft-parecki-oauth-global-token-revocation-06): ends all sessions and
-//! tokens of a user. Identity providers and security tools call it, as Okta's Universal Logout
-//! does.
+//! Global Token Revocation (draft-parecki-oauth-global-token-revocation-06): revokes all sessions
+//! and tokens of a user. Identity providers and security tools call it, such as Okta's Universal
+//! Logout.
 //!
 //! | case | response |
 //! |---|---|
-//! | no or wrong authentication | 401 |
+//! | missing or invalid credentials | 401 |
 //! | the caller may not revoke other clients' tokens | 403 |
 //! | the body names no user | 400 |
-//! | the user is another provider's, or there is no such tenant | 404 |
-//! | all earlier logins have ended, on every node | 204 |
+//! | the user belongs to another identity provider, or there is no such tenant | 404 |
+//! | all earlier logins are revoked, on every node | 204 |
 //! | no quorum | 503, `Retry-After` |
 //!
-//! The store has no list of users, and a user without rows may still have signed access tokens. So
-//! it revokes for any name, and 404 always means that nobody was logged out.
+//! The endpoint can't report an unknown user: Jeton has no list of users, and a user without rows
+//! may still have signed access tokens. So it records a revocation for any name, and 404 always
+//! means that nobody was logged out.
 
 use std::sync::Arc;
 
@@ -45,10 +46,11 @@ use super::{
     client_caller,
 };
 
-/// Largest body, in bytes.
+/// Maximum size of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
-/// The user in a request (RFC 9493). Okta sends it as `subject`, which an older draft had.
+/// The request body, which identifies a user (RFC 9493). Okta names the field `subject`, as an
+/// older draft did.
 #[derive(Deserialize)]
 struct GlobalRevocation {
     #[serde(alias = "subject")]
@@ -76,6 +78,7 @@ pub(super) async fn handle_request(
     if !body::has_content_type(&parts.headers, "application/json") {
         return Err(Problem::unsupported_media_type("application/json"));
     }
+
     let endpoints = &*endpoints;
     let path_tenant = Some(tenant.as_str());
     let incoming = UnauthenticatedRequest {
@@ -86,11 +89,14 @@ pub(super) async fn handle_request(
         deadline,
     };
     let (caller, provider) = identify(incoming, &tenant).await?;
-    // The request's operations are admitted and counted individually later.
+
+    // This only checks that the caller may use the endpoint. The revocation itself is admitted and
+    // counted later.
     let action =
         Action::method(v1::RevokeWhereRequest::PATH).with_client_right(ClientRight::RevokeAny);
     let admission = &endpoints.dispatcher.services().admission;
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
+
     let body = body::read(body, BODY_BYTES_MAX, deadline).await.map_err(|error| match error {
         BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
         BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
@@ -100,6 +106,7 @@ pub(super) async fn handle_request(
                        email and iss_sub (RFC 9493)";
         Violation::new("sub_id", problem)
     })?;
+
     let subject = match parsed.sub_id {
         Subject::Opaque { id: subject } | Subject::Email { email: subject } => subject,
         Subject::IssSub { iss, sub } => {
@@ -110,6 +117,7 @@ pub(super) async fn handle_request(
     if subject.is_empty() {
         return Err(Violation::new("sub_id", "must name a user: the name is empty").into());
     }
+
     let revocation = v1::RevokeWhereRequest {
         tenant: tenant.to_string(),
         request: Some(random_request_name().map_err(OAuthError::into_failure)?),
@@ -120,6 +128,7 @@ pub(super) async fn handle_request(
     let deadline = for_write(&endpoints.dispatcher.services().node, received, deadline)?;
     let response =
         unary::execute_for_caller(&endpoints.dispatcher, &caller, deadline, revocation).await?;
+
     match response.refusal {
         None => Ok(StatusCode::NO_CONTENT),
         Some(refusal) if refusal.code() == v1::refusal::Code::TenantUnknown => {
@@ -140,9 +149,12 @@ async fn identify(
     let (scheme, credential) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
     let credential = credential.trim();
     let is_bearer = scheme.eq_ignore_ascii_case("bearer");
+
+    // A bearer credential without dots can't be a JWT, so it must be an API key.
     if is_bearer && !credential.contains('.') {
         return Ok((api_key_caller(incoming, tenant, credential).await?, Provider::default()));
     }
+
     let mut issuer = None;
     let client = if is_bearer {
         assertion::verify(incoming, credential, AssertionSource::AsBearer).await.map(|assertion| {
@@ -152,13 +164,14 @@ async fn identify(
     } else {
         authenticate(incoming, &Form::default()).await
     };
+
     let client = check_authentication(incoming, client).await;
     let client = client.map_err(OAuthError::into_failure)?;
     Ok((client_caller(&client, incoming.request, true), Provider { client: Some(client), issuer }))
 }
 
-/// Returns the caller for an API key. Checks the key here if access control is off, because
-/// admission then skips it.
+/// Returns the caller for an API key. This endpoint always requires a valid key. If access control
+/// is off, admission doesn't verify keys, so this function does.
 async fn api_key_caller(
     incoming: UnauthenticatedRequest<'_>,
     tenant: &TenantId,
@@ -169,6 +182,7 @@ async fn api_key_caller(
     if access.is_enabled() {
         return Ok(caller.for_oauth_endpoint(None, true));
     }
+
     let name = access.require_key(v1::RevokeWhereRequest::PATH, &caller, key, tenant).await?;
     let holder = AuthenticatedClient { name, rights: vec![ClientRight::RevokeAny] };
     Ok(caller.for_oauth_endpoint(Some(holder), true))

@@ -27,6 +27,8 @@ use crate::jwt::sign;
 /// The content type of signed responses.
 pub(super) const SIGNED_TYPE: &str = "application/token-introspection+jwt";
 
+/// Handles an introspection request. Responds with JSON, or with a signed JWT if the client asks
+/// for one and the tenant has an issuer.
 pub(super) async fn introspect(request: &ClientRequest) -> Result<Response, OAuthError> {
     let members = introspect_token(request).await?.unwrap_or_else(|| json!({ "active": false }));
     let signed = if request.wants_signed { sign(request, &members).await? } else { None };
@@ -40,21 +42,26 @@ pub(super) async fn introspect(request: &ClientRequest) -> Result<Response, OAut
 /// Returns the response members that the caller may see, or `None` if the token is inactive.
 async fn introspect_token(request: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     let token = request.token()?;
-    // Proving that no record exists takes a quorum round trip, which an active signed token can
-    // skip.
+
+    // Normally a reference token is looked up first. But confirming that no record exists takes a
+    // quorum round trip. So if this node has no such record, first try the token as a signed JWT.
     let is_signed_first =
         token.as_ref().is_some_and(|token| reference_tokens::is_absent_locally(request, token));
     if is_signed_first && let Some(members) = signed_tokens::introspect(request).await? {
         return Ok(Some(members));
     }
+
     if let Some(token) = &token
         && let Some(reference) = reference_tokens::find(request, token).await?
     {
         return reference.introspect(request).await;
     }
+
     if !is_signed_first && let Some(members) = signed_tokens::introspect(request).await? {
         return Ok(Some(members));
     }
+
+    // The token can now only be a refresh token, which resource servers may not introspect.
     match token {
         Some(token) if !matches!(request.client.kind, ClientKind::ResourceServer { .. }) => {
             introspect_refresh_token(request, token).await
@@ -66,18 +73,21 @@ async fn introspect_token(request: &ClientRequest) -> Result<Option<Value>, OAut
 /// Signs the response (RFC 9701 §5). Returns `None` if the tenant has no issuer.
 async fn sign(request: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
     let node = &request.endpoints.dispatcher.services().node;
+    // Get the cluster's time, without a round trip if local checks are available.
     let now = match node.local_checks().point(None) {
         Some(point) => point.now,
         None => catch_up(node, request.deadline).await?,
     };
     let stored = read_state(node, |rows, _| issuer::load(rows, &request.tenant))?;
     let Some(stored) = stored else { return Ok(None) };
+
     let claims = json!({
         "iss": &*stored.issuer.url,
         "aud": request.client.id,
         "iat": now.0 / 1_000,
         "token_introspection": members,
     });
+
     let sign = move || sign::sign(&stored.issuer, now, "token-introspection+jwt", &claims);
     let signed = request.endpoints.dispatcher.services().threads.run(&request.tenant, sign).await?;
     Ok(Some(signed.map_err(|error| not_created(&error))?))
@@ -88,6 +98,7 @@ async fn introspect_refresh_token(
     request: &ClientRequest,
     token: v1::PresentedToken,
 ) -> Result<Option<Value>, OAuthError> {
+    // An empty client id disables the check that the token belongs to this client.
     let client = match request.client.introspect {
         Reach::Any => String::new(),
         Reach::Own | Reach::None => request.client.id.clone(),
@@ -99,6 +110,7 @@ async fn introspect_refresh_token(
         binding: None,
         consistency: None,
     };
+
     let response = request.execute(query).await?;
     use v1::validate_response::Outcome;
     match response.outcome {
@@ -128,11 +140,13 @@ fn active_response(request: &ClientRequest, family: &v1::Family, position: u64) 
         "jeton_family_exp": family.expires_at_unix_ms / 1_000,
         "jeton_position": position.to_string(),
     });
+
     if !family.device.is_empty() {
         members["jeton_device"] = json!(family.device);
     }
     if let Some(binding) = &family.binding {
-        // RFC 9449 §6.1 and RFC 8705 §3.1.
+        // Report the DPoP key (RFC 9449 §6.1) or certificate (RFC 8705 §3.1) that the token is
+        // bound to.
         for (name, text) in [("jkt", &binding.jkt), ("x5t#S256", &binding.x5t_s256)] {
             if !text.is_empty() {
                 members["cnf"][name] = json!(text);

@@ -2,7 +2,7 @@
 //! tenant. A tenant has one namespace, and user "7" of one identity provider is not user "7"
 //! of another.
 //!
-//! | `iss` is | `sub` is the subject |
+//! | `iss` is | `sub` is accepted as the tenant's subject |
 //! |---|---|
 //! | the tenant's own issuer | always |
 //! | another one, and `subject_issuers` names the tenant | if the setting names this issuer |
@@ -44,11 +44,15 @@ impl Provider {
         let tenant_issuer = read_state(node, |rows, _| issuer::load(rows, tenant))?;
         let listed =
             endpoints.subject_issuers.iter().filter(|entry| entry.tenant == tenant.as_str());
+
         if tenant_issuer.is_some_and(|tenant_issuer| matches_issuer(&tenant_issuer.issuer.url))
             || listed.clone().any(|entry| matches_issuer(&entry.issuer))
         {
             return Ok(());
         }
+
+        // Refuse if the setting lists only other issuers, or if the caller signed as another
+        // issuer.
         if listed.count() > 0
             || self.issuer.as_deref().is_some_and(|caller_issuer| !matches_issuer(caller_issuer))
         {
@@ -57,6 +61,8 @@ impl Provider {
                  tenant's subjects; an operator can add it to subject_issuers",
             ));
         }
+
+        // Without the setting, the caller is trusted only if it is the tenant's sole provider.
         if self.has_other_provider(endpoints, tenant)? {
             let message = "nobody was logged out: this tenant has another client that may be \
                          an identity provider, so an operator must set subject_issuers to the \
@@ -66,8 +72,11 @@ impl Provider {
         Ok(())
     }
 
-    /// Whether another client of the tenant may be another provider. For a caller that has signed
-    /// as a provider, only clients with other keys count: two apps of one provider share theirs.
+    /// Returns whether the tenant has another client that may revoke any token, and so may be a
+    /// second identity provider.
+    ///
+    /// If the caller signed its assertion as a provider, only clients with different keys are
+    /// considered, because two apps of the same provider share their keys.
     fn has_other_provider(
         &self,
         endpoints: &Endpoints,
@@ -78,10 +87,12 @@ impl Provider {
         if let Some(caller) = self.client.as_ref().filter(|_| self.issuer.is_some()) {
             return Ok(candidates.any(|other| other.keys.is_some() && other.keys != caller.keys));
         }
+
         let is_other = |id: &str| self.client.as_ref().is_none_or(|caller| caller.id != id);
         if candidates.any(|other| is_other(&other.id)) {
             return Ok(true);
         }
+
         let stored = admin::stored_clients(&endpoints.dispatcher.services().node, None)?;
         let mut stored = stored.iter().filter(|(client_tenant, _, _)| client_tenant == tenant);
         Ok(stored.any(|(_, id, other)| other.client.revoke == Reach::Any && is_other(id.as_str())))

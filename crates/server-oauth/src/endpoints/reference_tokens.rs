@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A token is active while its record exists, is not expired or consumed, and has no revoked root.
-//! The times in its claims must allow its use, too. If the value is not a JSON object with a
-//! `client_id` (but sealed, for instance), it is not a token.
+//! Its `nbf` and `exp` claims must allow its use, too. A record only counts as a token if its value
+//! is a JSON object with a `client_id`; a sealed record, for instance, does not.
 
 use bytes::Bytes;
 use jeton_core::command::{Command, Operation, SetLocalChecks};
@@ -30,7 +30,7 @@ use crate::jwt::claims::Claims;
 /// An active reference access token.
 pub(super) struct ReferenceToken {
     claims: Claims,
-    /// The client to which it was issued.
+    /// The client to which the token was issued.
     pub(super) client: String,
     record: Box<v1::Record>,
     position: u64,
@@ -45,6 +45,7 @@ pub(super) async fn find(
     if token.opaque_digest.is_empty() {
         return Ok(None);
     }
+
     let query = v1::GetRecordRequest {
         tenant: request.tenant.as_str().to_owned(),
         kind: kind.clone(),
@@ -54,16 +55,17 @@ pub(super) async fn find(
     ReferenceToken::from_response(request.execute(query).await?)
 }
 
-/// Looks up a reference token that a suspension hides. It must stay revocable, or it would be
-/// active again after the suspension.
+/// Looks up a reference token that normal reads don't return because of a suspension. Such a token
+/// must stay revocable, because it becomes active again when the suspension is lifted.
 pub(super) async fn find_suspended(
     request: &ClientRequest,
     token: &v1::PresentedToken,
 ) -> Result<Option<ReferenceToken>, OAuthError> {
     let Some((kind, key)) = record_name(request, token) else { return Ok(None) };
     let node = &request.endpoints.dispatcher.services().node;
-    // If this node lags, the leader may have served the first read, and the row may not be here
-    // yet.
+
+    // Catch up before reading locally. If this node lags, the leader may have served the preceding
+    // read in `find`, and the row may not have arrived here yet.
     let now = cluster_time(node, request.deadline).await?;
     let found =
         node.query(|rows, _| read::record_to_delete(rows, now, &request.tenant, &kind, &key));
@@ -71,7 +73,8 @@ pub(super) async fn find_suspended(
     ReferenceToken::from_response(get_record::encode_response(v1::ReadMark::default(), found))
 }
 
-/// Whether this node checks locally, and has no record for the token.
+/// Returns whether local checks are available, and this node's own state has no record for the
+/// token.
 pub(super) fn is_absent_locally(request: &ClientRequest, token: &v1::PresentedToken) -> bool {
     let node = &request.endpoints.dispatcher.services().node;
     let Some(point) = node.local_checks().point(None) else { return false };
@@ -80,6 +83,7 @@ pub(super) fn is_absent_locally(request: &ClientRequest, token: &v1::PresentedTo
     matches!(found, Ok(Err(Refusal::NotFound)))
 }
 
+/// Returns the kind and key of the record that would hold this token.
 fn record_name(
     request: &ClientRequest,
     token: &v1::PresentedToken,
@@ -88,8 +92,9 @@ fn record_name(
     Some((kind, KeyDigest(token.opaque_digest[..].try_into().ok()?)))
 }
 
-/// Extends local checks to a kind that holds reference tokens. The cluster can't know all such
-/// kinds beforehand, because clients may be in a node's own settings.
+/// Asks the cluster, in the background, to enable local checks for a record kind that holds
+/// reference tokens. This happens on first use, because the cluster doesn't know the clients that
+/// are configured in a node's own settings.
 fn enable_local_checks(request: &ClientRequest, kind: &str) {
     let node = &request.endpoints.dispatcher.services().node;
     if let Ok(kind) = RecordKind::new(kind)
@@ -113,11 +118,14 @@ impl ReferenceToken {
         if record.expired || record.consumed_at_unix_ms.is_some() {
             return Ok(None);
         }
+
         let Ok(Value::Object(members)) = serde_json::from_slice(&record.value) else {
             return Ok(None);
         };
         let claims = Claims(members);
-        // Revocations reach the token by its record, so any text will do.
+
+        // Accept any string as `client_id`, even an invalid id. Revocations find the token through
+        // its record, not through this claim.
         let text = claims.text("client_id").map(str::to_owned);
         let Some(client) = text.or_else(|| claims.id("client_id").ok()?) else { return Ok(None) };
         let position = response.read.map_or(0, |read| read.position);
@@ -134,7 +142,9 @@ impl ReferenceToken {
         if !claims.is_active_for(TokenForm::Reference, &client, request).await? {
             return Ok(None);
         }
+
         enable_local_checks(request, &record.kind);
+
         let created_s = record.created_at_unix_ms / 1_000;
         claims.0.entry("iat").or_insert_with(|| json!(created_s));
         let expires_at_s = record.expires_at_unix_ms.map(|expires_at_ms| expires_at_ms / 1_000);
@@ -151,7 +161,8 @@ impl ReferenceToken {
             version: None,
             created_position: None,
         };
-        // If the record is already gone, the token is revoked as well.
+
+        // A refusal is ignored: if the record is already gone, the token is invalid anyway.
         request.execute(deletion).await?;
         Ok(())
     }

@@ -5,7 +5,7 @@
 //! | the client may not revoke | 400 `unauthorized_client` |
 //! | no `token` | 400 `invalid_request` |
 //! | another tenant's, forged, unknown or swept token | 200: it is not valid anyway (§2.2) |
-//! | the same, with quotes, a line end or `Bearer` around it | 400 `invalid_request` |
+//! | an unknown token with quotes, a line end or `Bearer` around it | 400 `invalid_request` |
 //! | a signed token (JWT) that can't be denied here | 400 `unsupported_token_type` (§2.2.1) |
 //! | another client's, and the client may only revoke its own | 400 `invalid_grant` (§2.1) |
 //! | any genuine token of a family, also a spent one | 200: the family is revoked, everywhere |
@@ -27,16 +27,21 @@ use super::error::{NO_CACHE_HEADERS, OAuthError};
 use super::signed_tokens::{self, RevocationOutcome};
 use super::{ClientRequest, reference_tokens};
 
+/// Handles a revocation request. The module's documentation lists the responses.
 pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthError> {
     let token = request.token()?;
     let stored = async {
         let Some(token) = token else { return Ok(false) };
         revoke_stored(request, token).await
     };
-    // A stored opaque token may also be a signed JWT. With local checks each revocation waits, so
-    // run both concurrently.
+
+    // A stored opaque token may also be a signed JWT, so it is revoked in both ways. The two
+    // revocations run concurrently, because with local checks each of them has to wait for the
+    // other nodes.
     let (was_stored, denied) = tokio::join!(stored, signed_tokens::revoke(request));
+
     let was_stored = was_stored?;
+    // The token is unknown, but without its quotes or prefix it may be valid. Don't report success.
     if !was_stored && request.is_pasted() {
         return Err(OAuthError::pasted());
     }
@@ -47,8 +52,8 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthErr
     }
 }
 
-/// Revokes a token that is stored here. Returns `false` if it is unknown: if it was sent with
-/// surrounding characters, the intended token may still be valid.
+/// Revokes a reference token, or the family of a refresh token. Returns `false` if the token is
+/// unknown.
 async fn revoke_stored(
     request: &ClientRequest,
     token: v1::PresentedToken,
@@ -64,11 +69,14 @@ async fn revoke_stored(
         reference.revoke(request).await?;
         return Ok(true);
     }
+
     let owner = match request.client.revoke {
         Reach::Any => family_owner(request, &token).await?,
         Reach::Own | Reach::None => None,
     };
-    // The store also records an unknown token, so that a later import can't restore it.
+
+    // Send the revocation even if the token is unknown. The store then remembers the token, so that
+    // a later import can't make it valid.
     let client = owner.unwrap_or_else(|| request.client.id.clone());
     let revocation = v1::RevokeTokenRequest {
         tenant: request.tenant.as_str().to_owned(),
@@ -76,12 +84,13 @@ async fn revoke_stored(
         token: Some(token),
         client,
     };
+
     let response = request.execute(revocation).await?;
     use v1::revoke_token_response::Outcome;
     match response.outcome {
         Some(Outcome::Result(result)) => Ok(result != i32::from(v1::RevocationResult::Unknown)),
         Some(Outcome::Refusal(refusal)) => match refusal.code() {
-            // The operation has already been audited.
+            // Executing the operation has already written this refusal to the audit log.
             Code::ClientMismatch => Err(OAuthError::issued_to_another()),
             Code::NotFound | Code::TenantUnknown => Ok(false),
             _ => Err(OAuthError::server()),
@@ -101,6 +110,7 @@ async fn family_owner(
         token: Some(token.clone()),
         ..Default::default()
     };
+
     let response = request.execute(query).await?;
     use v1::get_family_response::Outcome;
     match response.outcome {
@@ -110,8 +120,8 @@ async fn family_owner(
     }
 }
 
-/// Returns the owner of a family that reads no longer return. The revocation itself verifies the
-/// token.
+/// Returns the client that owns the token's family, for a family that `GetFamily` refuses to
+/// return. Doesn't verify the token, because the revocation that follows does.
 fn hidden_family_owner(
     request: &ClientRequest,
     token: &v1::PresentedToken,

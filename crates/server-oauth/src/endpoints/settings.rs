@@ -1,4 +1,4 @@
-//! The clients of OAuth's endpoints in a node's settings.
+//! The types of the node settings for the OAuth endpoints: clients and identity providers.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use subtle::ConstantTimeEq as _;
 
 use crate::jwt::verify::TokenKeys;
 
-/// A client of OAuth's endpoints.
+/// An OAuth client that may call the revocation or introspection endpoint.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GatewayClient {
     /// The OAuth `client_id`.
@@ -17,8 +17,8 @@ pub struct GatewayClient {
     pub tenant: String,
     /// Whether the client is confidential, public or a resource server.
     pub kind: ClientKind,
-    /// The hash of the client's secret, which needs at least 128 bits of entropy. Public clients
-    /// have none.
+    /// The hash of the client's secret. The secret must have at least 128 bits of entropy. Public
+    /// clients have no secret.
     pub secret_sha256: Option<SecretHash>,
     /// Which tokens the client may revoke.
     pub revoke: Reach,
@@ -45,7 +45,7 @@ impl GatewayClient {
     }
 }
 
-/// An identity provider whose `sub` of a user is that user's subject in a tenant.
+/// An identity provider whose user ids (`sub`) a tenant uses as its subjects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubjectIssuer {
     /// The tenant.
@@ -54,9 +54,10 @@ pub struct SubjectIssuer {
     pub issuer: String,
 }
 
-/// SHA-256 of a client's secret. Can't be printed by accident, compared in constant time.
+/// SHA-256 of a client's secret. `Debug` hides the value, and comparisons take constant time.
 #[derive(Clone)]
 pub struct SecretHash(pub [u8; 32]);
+
 impl PartialEq for SecretHash {
     fn eq(&self, other: &Self) -> bool {
         self.0[..].ct_eq(&other.0[..]).into()

@@ -1,13 +1,14 @@
-//! Signed access tokens (JWT). They are not stored here. A token is checked by its signature with
-//! the tenant's `access_token_keys`, by its claims, and by later revocations.
+//! Revokes and introspects signed access tokens (JWT), which Jeton doesn't store. A token is active
+//! if the tenant's `access_token_keys` verify its signature, its claims are valid, and no
+//! revocation matches it.
 //!
 //! | signature | revocation | introspection |
 //! |---|---|---|
 //! | by an unknown key | 400 `unsupported_token_type`: it may stay valid | not active |
-//! | wrong | 200: no recipient accepts it | not active |
-//! | good, but no `jti`, client or `exp` to deny it by | as with an unknown key | as below |
-//! | good, but no revocation could match a claim | denied by its `jti`, if it can be | not active |
-//! | good | its `jti` is denied until it expires | by its claims and `CheckAccess` |
+//! | invalid | 200: no recipient accepts it | not active |
+//! | valid, but no `jti`, client or `exp` to deny it by | as with an unknown key | as below |
+//! | valid, but no revocation could match a claim | denied by its `jti`, if it can be | not active |
+//! | valid | its `jti` is denied until it expires | by its claims and `CheckAccess` |
 //!
 //! ID tokens are signed with the same key. So only tokens that are marked as access tokens can be
 //! active: by the type `at+jwt` or a `client_id` (RFC 9068), or by an `azp` with a scope.
@@ -26,17 +27,18 @@ use crate::jwt::verify::Verification;
 
 /// The result of a revocation.
 pub(super) enum RevocationOutcome {
-    /// The token is invalid now, or always was.
+    /// The token has now been revoked, or its signature was never valid.
     Invalid,
     /// The token is not a JWT.
     NotSigned,
-    /// The token may still be valid.
+    /// The token could not be revoked and may still be valid, for example because its signing key
+    /// is unknown.
     MaybeValid,
     /// The token was issued to another client, and stays valid.
     OtherClient,
 }
 
-/// Denies a signed access token by its `jti`, until it expires.
+/// Revokes a signed access token by putting its `jti` on the deny list until the token expires.
 pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome, OAuthError> {
     let Some(token) = request.jwt() else { return Ok(RevocationOutcome::NotSigned) };
     let claims = match request.endpoints.token_keys.verify(request.tenant.as_str(), token) {
@@ -44,6 +46,8 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
         Verification::Forged => return Ok(RevocationOutcome::Invalid),
         Verification::Unknown => return Ok(RevocationOutcome::MaybeValid),
     };
+
+    // An entry on the deny list needs the token's id, client and expiry.
     let expires_at_s = claims.seconds("exp").ok().flatten();
     let (Ok(Some(jti)), Ok(Some(client)), Some(expires_at_s)) =
         (claims.id("jti"), claims.client(), expires_at_s)
@@ -53,6 +57,7 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
     if request.client.revoke == Reach::Own && request.client.id != client {
         return Ok(RevocationOutcome::OtherClient);
     }
+
     let denial = v1::RevokeAccessTokenRequest {
         tenant: request.tenant.as_str().to_owned(),
         request: Some(random_request_name()?),
@@ -60,6 +65,7 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
         client,
         expires_at_unix_ms: Some((expires_at_s * 1_000.0).ceil() as u64),
     };
+
     match request.execute(denial).await {
         Ok(response) => match response.outcome {
             Some(v1::revoke_access_token_response::Outcome::Result(_)) => {
@@ -78,6 +84,7 @@ pub(super) async fn introspect(request: &ClientRequest) -> Result<Option<Value>,
     let Some(token) = request.jwt() else { return Ok(None) };
     let verified = request.endpoints.token_keys.verify(request.tenant.as_str(), token);
     let Verification::Signed { kind, claims } = verified else { return Ok(None) };
+
     let claims = Claims(claims);
     let Ok(access) = claims.to_access_claims() else { return Ok(None) };
     let is_access_token = claims.is_access_token(kind.as_deref());
@@ -85,12 +92,15 @@ pub(super) async fn introspect(request: &ClientRequest) -> Result<Option<Value>,
     {
         return Ok(None);
     }
+
+    // Check that no revocation matches the token's claims.
     let query = v1::CheckAccessRequest {
         tenant: request.tenant.as_str().to_owned(),
         tokens: vec![access],
         consistency: None,
     };
     let response = request.execute(query).await?;
+
     let position = response.read.map_or(0, |read| read.position);
     match response.answers.first().and_then(|access| access.verdict.as_ref()) {
         Some(v1::access::Verdict::Active(_)) => {

@@ -18,25 +18,31 @@ pub(super) enum TokenForm {
 }
 
 impl Claims {
-    /// Whether the claims allow the token's use now, by the cluster's clock.
+    /// Returns whether the token's time claims (`exp`, `nbf`, `iat`) are valid at the cluster's
+    /// current time.
     async fn is_current(
         &self,
         form: TokenForm,
         request: &ClientRequest,
     ) -> Result<bool, OAuthError> {
-        // Revocations compare the `iat` of a signed token, but the position of a stored one.
+        // `iat` matters only for signed tokens, because revocations match them by `iat`. Reference
+        // tokens are matched by their record's position instead.
         let checks_iat = form == TokenForm::Signed && self.0.contains_key("iat");
         if !checks_iat && !["exp", "nbf"].iter().any(|name| self.0.contains_key(*name)) {
             return Ok(true);
         }
+
         let is_valid_at = |now| self.is_current_at(now) && (!checks_iat || self.was_issued_by(now));
         let node = &request.endpoints.dispatcher.services().node;
+
+        // Fast path: local time is precise enough if the token is not about to expire.
         if let Some(point) = node.local_checks().point(None)
             && is_valid_at(point.now)
             && is_valid_at(point.now.plus(LocalChecks::EXPIRY_MARGIN))
         {
             return Ok(true);
         }
+
         Ok(is_valid_at(cluster_time(node, request.deadline).await?))
     }
 
@@ -47,7 +53,8 @@ impl Claims {
         self.audiences().any(|aud| aud == &**audience)
     }
 
-    /// Whether the client may see the token, and the token is valid now.
+    /// Returns whether the requesting client may see the token, and the token is valid now.
+    /// `client` is the client to which the token was issued.
     pub(super) async fn is_active_for(
         &self,
         form: TokenForm,
@@ -70,6 +77,7 @@ impl Claims {
         let seconds = |name| self.seconds(name).ok().flatten();
         let exp_s = seconds("exp").map(|s| s as u64);
         let nbf_s = seconds("nbf");
+
         let Self(mut members) = self;
         members.insert("active".to_owned(), json!(true));
         if let Some(nbf_s) = nbf_s {
@@ -78,11 +86,13 @@ impl Claims {
         if let Some(expires_at_s) = expires_at_s.into_iter().chain(exp_s).min() {
             members.insert("exp".to_owned(), json!(expires_at_s));
         }
+
         // RFC 9449 §6.2: a key-bound token needs proof of possession, whatever type it claims.
         if members.get("cnf").is_some_and(|cnf| cnf["jkt"].is_string()) {
             members.insert("token_type".to_owned(), json!("DPoP"));
         }
         members.entry("token_type").or_insert_with(|| json!("Bearer"));
+
         members.insert("jeton_tenant".to_owned(), json!(request.tenant.as_str()));
         members.insert("jeton_position".to_owned(), json!(position.to_string()));
         Value::Object(members)

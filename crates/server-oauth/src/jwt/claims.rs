@@ -1,4 +1,4 @@
-//! The claims of an access token, stored here or signed elsewhere (RFC 7662 §2.2).
+//! Reads the claims of a reference token or a signed access token (RFC 7662 §2.2).
 //!
 //! A token is valid from `nbf` to `exp`. Both are seconds, possibly with a fraction or as a string.
 //! If they can't be parsed, the token is treated as inactive.
@@ -12,7 +12,8 @@ use serde_json::{Map, Value};
 /// The largest safe integer in an `f64`: 2^53 - 1.
 const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_991.0;
 
-/// A claim has a form that no revocation could match, so its token must be refused.
+/// The error for a claim with an invalid type or value. The token must be refused, because no
+/// revocation could ever match that claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the claim {0} has the wrong form")]
 pub(crate) struct MalformedClaim(&'static str);
@@ -39,12 +40,12 @@ impl Claims {
         seconds.filter(|seconds| seconds.is_finite()).map(Some).ok_or(())
     }
 
-    /// Whether the claims allow the token's use at this time.
+    /// Returns whether `time` lies between `nbf` and `exp`. An absent claim sets no limit.
     pub(crate) fn is_current_at(&self, clock: UnixMs) -> bool {
         let now = clock.0 as f64 / 1_000.0;
-        let ends = self.seconds("exp").map(|ends| ends.is_none_or(|ends| now < ends));
-        let begins = self.seconds("nbf").map(|begins| begins.is_none_or(|begins| begins <= now));
-        ends == Ok(true) && begins == Ok(true)
+        let is_unexpired = self.seconds("exp").map(|exp| exp.is_none_or(|exp| now < exp));
+        let has_begun = self.seconds("nbf").map(|nbf| nbf.is_none_or(|nbf| nbf <= now));
+        is_unexpired == Ok(true) && has_begun == Ok(true)
     }
 
     /// Returns whether the claims belong to an access token, and not to another token signed with
@@ -58,8 +59,8 @@ impl Claims {
         }
     }
 
-    /// Returns whether `azp` marks an access token. ID tokens also have an `azp`, but have no
-    /// scope, and that client is their only audience.
+    /// Returns whether the token has an `azp` claim and is not an ID token. An ID token also has an
+    /// `azp`, but it has no scope, and its only audience is the client in `azp`.
     fn has_azp_of_access_token(&self) -> bool {
         let Ok(Some(client)) = self.id("azp") else { return false };
         (self.has("scope") || self.has("scp")) && !self.audiences().eq([client.as_str()])
@@ -69,10 +70,13 @@ impl Claims {
     /// libraries.
     pub(crate) fn to_access_claims(&self) -> Result<v1::AccessClaims, MalformedClaim> {
         let client = self.client()?;
-        // A `jti` that is too long or lacks a client can't be revoked; an attempt fails. All other
-        // revocations still apply, as for a token without a `jti`.
+
+        // Leave out a `jti` that is too long or comes without a client, because an attempt to
+        // revoke such a `jti` fails. All other revocations still apply, as for a token without a
+        // `jti`.
         let is_long = self.text("jti").is_some_and(|jti| jti.len() > ID_BYTES_MAX);
         let jti = if client.is_some() && !is_long { self.id("jti")? } else { None };
+
         let family = self.parse_claim("jeton_family", hex::decode_array::<16>)?;
         Ok(v1::AccessClaims {
             jti: jti.unwrap_or_default(),
@@ -98,19 +102,22 @@ impl Claims {
             None => return Ok(None),
             Some(Value::String(text)) => Some(text.clone()),
             Some(Value::Number(number)) if !number.is_f64() => Some(number.to_string()),
-            // The parser has rounded larger numbers.
+            // Accept a float only if it is a safe integer. The JSON parser may have rounded a
+            // larger number into a different id.
             Some(Value::Number(number)) => number
                 .as_f64()
                 .filter(|number| number.fract() == 0.0 && number.abs() <= EXACT_FLOAT_MAX)
                 .map(|whole| (whole as i64).to_string()),
             Some(_) => None,
         };
-        // All kinds of ids have the same rules.
+
+        // All kinds of ids follow the same rules, so `SubjectId` can validate any of them.
         id.filter(|id| SubjectId::new(id).is_ok()).map(Some).ok_or(MalformedClaim(name))
     }
 
-    /// Whether the token was issued by this time, within the allowed skew of clocks. A token that
-    /// claims a later time would escape all revocations until then, unless it has a position.
+    /// Returns whether `iat` is no later than `time`, allowing for clock skew. A token with a
+    /// future `iat` would escape all revocations until then. A token with a `jpos` always passes,
+    /// because revocations compare its position instead.
     pub(crate) fn was_issued_by(&self, clock: UnixMs) -> bool {
         if self.has("jpos") {
             return true;
@@ -169,7 +176,7 @@ mod tests {
         ] {
             assert_eq!(claims.is_access_token(kind), expected, "{kind:?}");
         }
-        assert!(!Claims(Map::new()).is_access_token(Some("JWT")), "an ID token");
+        assert!(!Claims(Map::new()).is_access_token(Some("JWT")), "an ID token must be refused");
     }
 
     fn claims(value: Value) -> Claims {
@@ -193,6 +200,7 @@ mod tests {
             let text = format!(r#"{{ "sub": {number} }}"#);
             claims(serde_json::from_str(&text).expect("JSON")).id("sub").ok().flatten()
         };
+
         for exact in ["42", "-7", "0", "18446744073709551615"] {
             assert_eq!(subject(exact).as_deref(), Some(exact));
         }
@@ -209,6 +217,7 @@ mod tests {
             for malformed in [json!(["1"]), json!(true), json!("1\n")] {
                 assert_eq!(check(malformed), Err(MalformedClaim(name)));
             }
+            // An overlong `jti` is ignored, but any other overlong id is an error.
             assert_eq!(check(json!("1".repeat(257))).is_ok(), name == "jti", "{name}");
             let only_client = v1::AccessClaims { client: "web".into(), ..Default::default() };
             assert_eq!(check(json!("")), Ok(only_client.clone()));
@@ -222,6 +231,7 @@ mod tests {
             let Value::Object(members) = value else { panic!("an object") };
             Claims(members).is_current_at(UnixMs(1_800_000_000_500))
         };
+
         for value in [
             json!({}),
             json!({ "exp": null, "nbf": null }),
@@ -231,6 +241,7 @@ mod tests {
         ] {
             assert!(current(value.clone()), "{value}");
         }
+
         for value in [
             json!({ "exp": 1_800_000_000 }),
             json!({ "exp": 1_800_000_000.5 }),

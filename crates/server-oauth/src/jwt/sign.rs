@@ -1,5 +1,5 @@
-//! Keys and signatures of events and status lists. The default is RS256, since every receiver
-//! supports it.
+//! Generates, imports and uses the keys that sign events and status lists. The default algorithm is
+//! RS256, since every receiver supports it.
 //!
 //! | stored key | signs |
 //! |---|---|
@@ -56,7 +56,8 @@ fn signing_error(message: &str) -> SigningError {
     SigningError(message.to_owned())
 }
 
-/// Creates an error about a key file that lists the accepted formats.
+/// Creates the error for an unusable key file. The message states `cause` and lists the accepted
+/// formats.
 fn key_file_error(cause: &str) -> SigningError {
     SigningError(format!(
         "{cause}: write a private key in PEM, as `openssl genpkey` does: RSA with 2048 bits or \
@@ -71,8 +72,9 @@ pub(crate) fn parse_algorithm(name: &str) -> Option<Algorithm> {
 
 /// Generates a private key. This is CPU-intensive for RSA, which searches for two primes.
 pub(crate) fn generate_key(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningError> {
-    let failed = |_| signing_error("no key could be made: this machine gives no random bytes");
+    let failed = |_| signing_error("cannot generate a key: the system's random source failed");
     let ecdsa = |curve| EcdsaKeyPair::generate(curve)?.to_pkcs8v1();
+
     let generated = match algorithm {
         Algorithm::ES256 => ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING),
         Algorithm::ES384 => ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING),
@@ -86,7 +88,8 @@ pub(crate) fn generate_key(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, S
     Ok(Zeroizing::new(generated.map_err(failed)?.as_ref().to_vec()))
 }
 
-/// Parses a PEM private key in any common format. `requested` selects the signing algorithm.
+/// Parses a PEM private key in any common format, and returns it in the stored form. `requested`
+/// selects the signing algorithm; by default it follows from the key.
 pub(crate) fn from_pem(
     text: &str,
     requested: Option<Algorithm>,
@@ -106,13 +109,16 @@ pub(crate) fn from_pem(
         }
         key => stored_form(key.secret_der(), requested)?,
     };
+
+    // Deriving the public key checks that the private key is usable.
     public_jwk(&key).map_err(|error| key_file_error(&format!("is damaged ({error})")))?;
     Ok(key)
 }
 
 /// Finds the first private key in a PEM file, and skips certificates and parameters.
 fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
-    // Editors add a byte order mark. A copied key may be indented, or lack some of its dashes.
+    // Normalize the text first. An editor may have added a byte order mark, and a pasted key may be
+    // indented or lack some trailing dashes.
     let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
     let lines = lines.flat_map(|line| {
         if line.starts_with("-----") {
@@ -122,8 +128,10 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
         }
     });
     let text = Zeroizing::new(lines.collect::<Vec<_>>().concat());
+
     let key = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
-        // The key is complete even if its last line was cut off when it was copied.
+        // The END line was cut off, probably when the key was pasted. The key itself may be
+        // complete, so append the line and try again.
         Err(pem::Error::MissingSectionEnd { end_marker: label }) => {
             let key = text.split("\n-----END").next().unwrap_or_default().as_bytes();
             let repaired = Zeroizing::new([key, b"\n-----END ", &label, b"-----"].concat());
@@ -131,6 +139,7 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
         }
         key => key,
     };
+
     key.map_err(|error| match error {
         _ if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") => {
             signing_error("has a passphrase: remove it with `openssl pkey`")
@@ -139,7 +148,7 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
         pem::Error::NoItemsFound => {
             key_file_error("contains no private key in PKCS #8, PKCS #1 or SEC 1")
         }
-        pem::Error::Base64Decode(_) => signing_error("is damaged: it contains no base64"),
+        pem::Error::Base64Decode(_) => signing_error("is damaged: its base64 is invalid"),
         _ => key_file_error("has a damaged BEGIN or END line"),
     })
 }
@@ -152,6 +161,7 @@ fn stored_form(
     let info = read_pkcs8(der).map_err(damaged_key)?;
     let declared = key_algorithm(&info)
         .ok_or_else(|| key_file_error("has an unsupported algorithm or curve"))?;
+
     match (declared, requested.unwrap_or(declared)) {
         (Algorithm::RS256 | Algorithm::PS256, _) => {
             stored_rsa(info.private_key.as_bytes(), declared, requested)
@@ -165,7 +175,8 @@ fn stored_form(
     }
 }
 
-/// Converts a PKCS #1 RSA key to the stored form. `declared` is the algorithm in its file.
+/// Checks the size of a PKCS #1 RSA key, and converts it to the stored form. `declared` is the
+/// algorithm that the key file specifies.
 fn stored_rsa(
     key: &[u8],
     declared: Algorithm,
@@ -178,6 +189,7 @@ fn stored_rsa(
         RSA_BITS_MIN..=RSA_BITS_MAX => {}
         _ => return Err(signing_error("is too long: use an RSA key with at most 8192 bits")),
     }
+
     match (declared, requested.unwrap_or(declared)) {
         (Algorithm::RS256, Algorithm::RS256) => Ok(Zeroizing::new(key.to_vec())),
         (_, Algorithm::PS256) => {
@@ -234,12 +246,15 @@ fn key_algorithm(key: &PrivateKeyInfoRef<'_>) -> Option<Algorithm> {
 
 /// Returns the algorithm and the encoding key for a stored key.
 fn signer(private: &[u8]) -> Result<(Algorithm, EncodingKey), SigningError> {
+    // Only RS256 keys are stored in PKCS #1 instead of PKCS #8.
     let Ok(info) = read_pkcs8(private) else {
         return Ok((Algorithm::RS256, EncodingKey::from_rsa_der(private)));
     };
+
     let algorithm = key_algorithm(&info);
     let algorithm = algorithm
         .ok_or_else(|| signing_error("a newer release created this key: upgrade this node"))?;
+
     let key = match algorithm {
         Algorithm::ES256 | Algorithm::ES384 => EncodingKey::from_ec_der(private),
         Algorithm::EdDSA => EncodingKey::from_ed_der(private),
@@ -248,7 +263,8 @@ fn signer(private: &[u8]) -> Result<(Algorithm, EncodingKey), SigningError> {
     Ok((algorithm, key))
 }
 
-/// Whether every release with issuers can sign with this key.
+/// Returns whether older releases can sign with this stored key. They support only RS256, whose
+/// keys are stored in PKCS #1.
 pub(crate) fn is_backward_compatible(private: &[u8]) -> bool {
     read_pkcs8(private).is_err()
 }
@@ -277,7 +293,7 @@ pub(crate) fn key_set(issuer: &Issuer, now: UnixMs) -> Result<Value, SigningErro
     Ok(json!({ "keys": keys }))
 }
 
-/// Signs a token. `kind` is its type, `typ`.
+/// Signs `claims` as a JWT with the issuer's current key. `kind` becomes the header's `typ`.
 pub(crate) fn sign(
     issuer: &Issuer,
     now: UnixMs,
@@ -317,8 +333,10 @@ mod tests {
             let url = "https://i".into();
             let endpoints = "https://j".into();
             let issuer = Issuer { url, endpoints, keys: vec![first] };
+
             let claims = json!({ "iss": "https://i", "jti": "a" });
             let token = sign(&issuer, UnixMs(9), "secevent+jwt", &claims).expect("signed");
+
             let set = key_set(&issuer, UnixMs(9)).expect("a set");
             let name = format!("{algorithm:?}");
             assert_eq!(
@@ -326,12 +344,14 @@ mod tests {
                 (&json!("sig"), &json!(name))
             );
             assert_eq!(parse_algorithm(&name), Some(algorithm));
+
+            // Verify the token as a receiver would, with the published key.
             let jwk: Jwk = serde_json::from_value(set["keys"][0].clone()).expect("a key");
             let mut validation = Validation::new(algorithm);
             validation.required_spec_claims.clear();
             let decoded =
                 decode::<Value>(&token, &DecodingKey::from_jwk(&jwk).expect("a key"), &validation);
-            let decoded = decoded.expect("a good signature");
+            let decoded = decoded.expect("the signature is valid");
             assert_eq!(decoded.claims, claims);
             assert_eq!(
                 (decoded.header.kid, decoded.header.typ),
@@ -346,14 +366,19 @@ mod tests {
         let rsa = pem("RSA PRIVATE KEY", &private);
         assert_eq!(from_pem(&rsa, None).expect("a key"), private);
         assert!(is_backward_compatible(&private));
-        let with_pss = from_pem(&rsa, Some(Algorithm::PS256)).expect("the same for PS256");
+
+        // The same RSA key can be imported for PS256.
+        let with_pss = from_pem(&rsa, Some(Algorithm::PS256)).expect("RSA supports PS256");
         assert_eq!(signer(&with_pss).expect("a key").0, Algorithm::PS256);
         assert_eq!(from_pem(&pem("PRIVATE KEY", &with_pss), None).expect("a key"), with_pss);
+
+        // An RSA key in PKCS #8 is converted to PKCS #1.
         let pair = KeyPair::generate(KeySize::Rsa2048).expect("a key");
         let der: Pkcs8V1Der<'_> = pair.as_der().expect("DER");
         assert!(is_backward_compatible(
             &from_pem(&pem("PRIVATE KEY", der.as_ref()), None).expect("a key")
         ));
+
         for algorithm in [Algorithm::ES256, Algorithm::ES384, Algorithm::EdDSA] {
             let key = generate_key(algorithm).expect("a key");
             let text = pem("PRIVATE KEY", &key);
@@ -362,6 +387,8 @@ mod tests {
                 !is_backward_compatible(&key) && from_pem(&text, Some(Algorithm::RS256)).is_err()
             );
         }
+
+        // Unusable files get errors that explain the problem.
         let parse_error = |text: &str| from_pem(text, None).expect_err(text).to_string();
         assert!(parse_error("").contains("is not PEM"));
         assert!(parse_error(&pem("ENCRYPTED PRIVATE KEY", &private)).contains("passphrase"));
@@ -377,6 +404,7 @@ mod tests {
         let text = pem("PRIVATE KEY", &key);
         let pair = EcdsaKeyPair::from_pkcs8(CURVES[1], &key).expect("a key");
         let sec1: EcPrivateKeyRfc5915Der<'_> = pair.private_key().as_der().expect("DER");
+
         for file in [
             format!("\u{feff}{text}"),
             format!("key: |\n  {}", text.replace('\n', "\n  ")),
@@ -393,6 +421,7 @@ mod tests {
     fn pss_key_is_stored_in_backward_compatible_form() {
         let rsa = generate_key(Algorithm::RS256).expect("a key");
         let stored = stored_rsa(&rsa, Algorithm::RS256, Some(Algorithm::PS256)).expect("a key");
+        // DER: version 0, RSASSA-PSS with NULL parameters, and the start of the key's octet string.
         let head = [2, 1, 0, 0x30, 13, 6, 9, 42, 134, 72, 134, 247, 13, 1, 1, 10, 5, 0, 4, 0x82];
         assert_eq!((&stored[4..24], &stored[26..]), (&head[..], &rsa[..]));
     }

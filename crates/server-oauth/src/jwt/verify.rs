@@ -1,6 +1,6 @@
-//! Public keys that verify tenants' signed access tokens (JWT). They are read at the start, and
-//! reread regularly, since authorization servers change them. If a file can't be used, this is
-//! logged once, and the previous keys stay valid.
+//! Verifies tenants' signed access tokens (JWT) with public keys from files. The files are read at
+//! startup and reloaded periodically, since authorization servers rotate their keys. If a reload
+//! fails, the error is logged once, and the previous keys stay in use.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,12 +18,12 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use tracing::{error, info};
 
-/// A file of public keys.
+/// The setting for one file of public keys that verify a tenant's access tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenKeys {
     /// The tenant whose access tokens the keys verify.
     pub tenant: String,
-    /// A JWK set, as its authorization server publishes it.
+    /// The path of the JWK set that the tenant's authorization server publishes.
     pub file: PathBuf,
     /// The required `iss`, if several issuers share the keys.
     pub issuer: Option<String>,
@@ -75,11 +75,11 @@ pub enum KeysError {
 #[derive(Clone, Default)]
 pub struct TokenVerifier(Arc<[KeyFile]>);
 
-/// One file of keys.
+/// A configured key file, with the keys that were last loaded from it.
 struct KeyFile {
     config: TokenKeys,
     keys: ArcSwap<Vec<Key>>,
-    /// The file has changed, and can't be used now.
+    /// Whether the last reload failed. This keeps the error from being logged repeatedly.
     stale: AtomicBool,
 }
 
@@ -93,7 +93,8 @@ struct Key {
 /// A JWK set (RFC 7517 §5).
 #[derive(Deserialize)]
 struct KeySet {
-    /// Parsed one by one, so that a key of an unknown kind doesn't hide the others.
+    /// The keys as raw JSON. Each is parsed separately, so that a key of an unknown type doesn't
+    /// make the whole set invalid.
     keys: Vec<Value>,
 }
 
@@ -106,14 +107,14 @@ pub(crate) enum Verification {
         kind: Option<String>,
         claims: Map<String, Value>,
     },
-    /// The signature is wrong: no recipient with the tenant's keys accepts the token.
+    /// The signature is invalid, so no recipient with the tenant's keys accepts the token.
     Forged,
-    /// Its key, algorithm or issuer is unknown here: the token may be genuine.
+    /// This node doesn't know the token's key, algorithm or issuer. The token may be genuine.
     Unknown,
 }
 
 impl Key {
-    /// Whether a token with this header may be signed with this key.
+    /// Returns whether this key matches the `alg` and `kid` in a token's header.
     fn may_have_signed(&self, algorithm: Algorithm, id: Option<&str>) -> bool {
         let key_ids = id.zip(self.id.as_deref());
         self.public.family() == algorithm.family()
@@ -122,7 +123,7 @@ impl Key {
     }
 }
 
-/// Parses the signature keys in a JWK set. Skips shared secrets, which a node doesn't need.
+/// Returns the public signature keys in a JWK set. Skips encryption keys and shared HMAC secrets.
 fn parse_key_set(text: &str) -> Vec<Key> {
     let set = serde_json::from_str(text).unwrap_or(KeySet { keys: Vec::new() });
     let parsed = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
@@ -132,6 +133,7 @@ fn parse_key_set(text: &str) -> Vec<Key> {
             Some(PublicKeyUse::Encryption | PublicKeyUse::Other(_))
         )
     });
+
     let keys = signing.filter_map(|key| {
         let public = DecodingKey::from_jwk(&key).ok()?;
         let algorithm = key
@@ -177,6 +179,7 @@ impl TokenVerifier {
                     if names(&keys) != names(&source.keys.load()) {
                         info!(tenant, keys = keys.len(), "new keys for access tokens were loaded");
                     }
+
                     source.keys.store(Arc::new(keys));
                     source.stale.store(false, Ordering::Release);
                 }
@@ -200,10 +203,12 @@ impl TokenVerifier {
     /// Verifies the signature of this tenant's token. The caller must check times and audience.
     pub(crate) fn verify(&self, tenant: &str, token: &str) -> Verification {
         let Ok(header) = jsonwebtoken::decode_header(token) else { return Verification::Unknown };
+
         let mut validation = Validation::new(header.alg);
         validation.required_spec_claims.clear();
         validation.validate_exp = false;
         validation.validate_aud = false;
+
         let mut has_matching_key = false;
         let mut is_other_issuer = false;
         for source in self.0.iter().filter(|source| source.config.tenant == tenant) {
@@ -225,6 +230,7 @@ impl TokenVerifier {
                 }
             }
         }
+
         if has_matching_key && !is_other_issuer {
             Verification::Forged
         } else {
@@ -271,14 +277,20 @@ mod tests {
         let configured =
             [TokenKeys { tenant: "acme".to_owned(), file: file.clone(), issuer: None }];
         assert!(matches!(TokenVerifier::open(&configured), Err(KeysError::Read { .. })));
+
         std::fs::write(&file, "{}").unwrap();
         assert!(matches!(TokenVerifier::open(&configured), Err(KeysError::None { .. })));
+
         std::fs::write(&file, set(&KEYS[..1])).unwrap();
         let verifier = TokenVerifier::open(&configured).unwrap();
         let key_count = || verifier.0[0].keys.load().len();
+
+        // A reload picks up an added key.
         std::fs::write(&file, set(&KEYS)).unwrap();
         verifier.reload();
         assert_eq!(key_count(), 2);
+
+        // A truncated file leaves the loaded keys in place.
         std::fs::write(&file, "half a fi").unwrap();
         verifier.reload();
         assert_eq!(key_count(), 2);

@@ -1,5 +1,4 @@
-//! `SignalService`: manages the issuers that sign for tenants, and the streams that send their
-//! revocations, for operators.
+//! `SignalService`: the admin methods that manage tenants' issuers and event streams.
 
 use std::sync::Arc;
 
@@ -36,8 +35,8 @@ const PUBLISH_AHEAD_MAX: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
 /// How long a key stays published after another one has replaced it.
 const REPLACED_KEY_RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
-/// How far the feed is read to show whether a stream has pending events. This is short, so that a
-/// stream with few events doesn't delay the response.
+/// Limits the feed scan that checks whether a stream has pending events. The limit is low, because
+/// otherwise a stream that matches few entries would need a long scan and delay the response.
 const BACKLOG_READ_LIMIT: ReadLimit = ReadLimit { entries: 128, ..ReadLimit::items(1) };
 /// The reason that a receiver gets if an operator has paused, disabled or enabled its stream.
 const OPERATOR_CHANGE_REASON: &str = "changed by an operator";
@@ -56,10 +55,12 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
         let problem = format!("is {}: at most {} (7 days)", ahead.0, PUBLISH_AHEAD_MAX.0);
         return Err(Violation::new("publish_ahead_ms", problem).into());
     }
+
     if !call.request.key_id.trim().is_empty() && call.request.private_key.is_empty() {
         let problem = "names a key that is missing: send private_key with it";
         return Err(Violation::new("key_id", problem).into());
     }
+
     let algorithm = match call.request.algorithm.trim() {
         "" => None,
         name => Some(sign::parse_algorithm(name).ok_or_else(|| {
@@ -67,6 +68,7 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
             Violation::new("algorithm", problem)
         })?),
     };
+
     let stored = call.read_rows(|rows, meta| {
         Ok((issuer::load(rows, &tenant)?, read::tenant(rows, &tenant)?.is_some(), meta.clock))
     });
@@ -74,9 +76,13 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
     if !tenant_exists {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
+
     let version = before.as_ref().map_or(0, |stored| stored.version);
     let mut keys = before.as_ref().map(|stored| stored.issuer.keys.clone()).unwrap_or_default();
     keys.retain(|key| key.ends_at.is_none_or(|at| now < at));
+
+    // Add a key. An issuer's first key signs immediately. A later key is published in advance, so
+    // that receivers can fetch it before it is used.
     if keys.is_empty() || call.request.new_key || !call.request.private_key.is_empty() {
         let signs_from = if keys.is_empty() { now } else { now.plus(ahead) };
         let pem = call.request.private_key.clone();
@@ -86,6 +92,7 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
             let message = "older members can't sign with such a key: upgrade all of them first";
             return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
         }
+
         let key_id = call.request.key_id.trim();
         if !key_id.is_empty() {
             key.id = key_id.into();
@@ -94,6 +101,8 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
             let field = if key_id.is_empty() { "private_key" } else { "key_id" };
             return Err(Violation::new(field, "is already registered for this issuer").into());
         }
+
+        // Schedule the removal of the keys that the new key replaces.
         for old in &mut keys {
             old.ends_at.get_or_insert(signs_from.plus(REPLACED_KEY_RETENTION));
         }
@@ -102,6 +111,8 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
         let problem = "is only for a new key: set new_key, too";
         return Err(Violation::new("algorithm", problem).into());
     }
+
+    // A field that is empty in the request keeps its previous value.
     let or_previous = |requested: &str, previous: Option<&Arc<str>>| -> Option<Arc<str>> {
         if requested.trim().is_empty() { previous.cloned() } else { Some(requested.trim().into()) }
     };
@@ -110,13 +121,15 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
     let url =
         url.ok_or_else(|| Violation::new("url", "is missing: this tenant has no issuer yet"))?;
     let endpoints = or_previous(&call.request.endpoints, previous.map(|issuer| &issuer.endpoints));
-    // An issuer may end with a slash, and is compared literally. Endpoints are only prefixes, so
-    // the slash is removed.
+    // The issuer URL keeps a trailing slash, because receivers compare it literally. The endpoint
+    // URL is only a prefix for paths, so its trailing slash is removed.
     let endpoints = endpoints.as_ref().unwrap_or(&url).trim_end_matches('/').into();
     let issuer = Issuer { url, endpoints, keys };
+
     let set = SetIssuer { tenant: tenant.clone(), issuer: Some(issuer.clone()), version };
     let set = Operation::SetIssuer(Box::new(set));
     let version = call.change(set).await?;
+
     let issuer = wire::issuer_to_pb(&tenant, &StoredIssuer { issuer, version });
     Ok(pb::SetIssuerResponse { issuer: Some(issuer) })
 }
@@ -148,16 +161,21 @@ async fn set_stream(
     let (tenant, id, update) = wire::decode_stream_change(call.request.clone())?;
     let services = &call.services;
     let deadline = call.deadline;
+
     let stored = call.read_rows(|rows, _| stream::load(rows, &tenant, &id)).await?;
     let stored = stored.map(|(stored, _)| stored);
     let version = stored.as_ref().map_or(0, |stored| stored.version);
     let before = stored.map(|stored| stored.stream);
+
     let mut stream = update.apply_to(before.clone())?;
     check_stream(&transmitter, &tenant, before.as_ref(), &mut stream)?;
     let status = stream.status;
     let is_changed = before.is_some_and(|before| before.status != status);
+
     let set = SetStream { tenant: tenant.clone(), id: id.clone(), stream: Some(stream), version };
     call.change(Operation::SetStream(Box::new(set))).await?;
+
+    // Notify the receiver of the new status with a `stream-updated` event.
     if is_changed {
         let details =
             serde_json::json!({ "status": status.name(), "reason": OPERATOR_CHANGE_REASON });
@@ -169,7 +187,9 @@ async fn set_stream(
             )
             .await?;
     }
-    // The leader has applied the change, but this node may lag.
+
+    // Catch up before reading the stream back, because this node may not have applied the change
+    // yet.
     catch_up(&services.node, deadline).await?;
     Ok(pb::SetStreamResponse { stream: Some(describe_stream(&services.node, &tenant, &id).await?) })
 }
@@ -188,30 +208,36 @@ fn check_stream(
             .and_then(|events| events::check_types(&events).map(|()| events))
             .map_err(|problem| Violation::new("stream.events", problem))?;
     }
-    // A stream that can't work any more can still be paused.
+
+    // Skip the remaining checks, so that an operator can always pause or disable a broken stream.
     if before.is_some() && stream.status != stream::Status::Enabled {
         return Ok(());
     }
+
     if let Delivery::Push { url, authorization: Some(_) } = &stream.delivery
         && before.is_none_or(|before| before.delivery != stream.delivery)
         && is_insecure_url(url)
     {
         return invalid("authorization", "would be sent without TLS: use https");
     }
+
     if let Some(reason) =
         stream.delivery.url().and_then(|url| transmitter.http_client.refusal_reason(url))
     {
         return invalid("stream.delivery", &reason);
     }
+
     if read_state(&services.node, |rows, _| issuer::load(rows, tenant))?.is_none() {
         let problem = "has no issuer that could sign events: create one with `jeton issuer set`";
         return invalid("stream.tenant", problem);
     }
+
     let is_polled = stream.delivery == Delivery::Poll;
     if services.access.is_enabled() && is_polled && stream.owner.is_empty() {
         let problem = "is missing: name the identity that may poll the stream";
         return invalid("stream.owner", problem);
     }
+
     let is_new_owner = before.is_none_or(|before| before.owner != stream.owner);
     if is_new_owner
         && !stream.owner.is_empty()
@@ -245,6 +271,7 @@ async fn list_streams(call: Call<pb::ListStreamsRequest>) -> MethodResult<pb::Li
     Ok(pb::ListStreamsResponse { streams })
 }
 
+/// Returns a stream for the admin API, with its progress, its lag and any delivery problem.
 async fn describe_stream(
     node: &Node,
     tenant: &TenantId,
@@ -253,9 +280,11 @@ async fn describe_stream(
     let found = read_state(node, |rows, _| stream::load(rows, tenant, id))?;
     let (stored, acknowledged) =
         found.ok_or_else(|| not_found_failure("there is no such stream"))?;
+
     let outbox = Outbox::read(node, tenant, id, BACKLOG_READ_LIMIT, None).await;
     let behind =
         outbox.map_err(|error| state_unreadable(&error))?.and_then(|outbox| outbox.behind_since());
+
     let cut_off = read_state(node, |rows, meta| {
         Ok(has_owner_lost_access(rows, tenant, id, &stored.stream)?.then(|| pb::DeliveryProblem {
             all_wait: true,
@@ -268,7 +297,7 @@ async fn describe_stream(
     Ok(wire::stream_to_pb(tenant, id, &stored, &acknowledged, behind, problem))
 }
 
-/// Whether all members have this node's release.
+/// Returns whether all members run the same release as this node.
 fn is_upgraded(services: &Services) -> bool {
     let status = services.node.status();
     let mut others = status.members.iter().filter(|member| member.id != status.node);

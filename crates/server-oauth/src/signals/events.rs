@@ -4,13 +4,13 @@
 //! | in the feed | event | subject |
 //! |---|---|---|
 //! | a session ended | `session-revoked` | user and session |
-//! | a cutoff | `session-revoked` | its roots; with exceptions, each thing that it ended |
+//! | a cutoff | `session-revoked` | its roots; if it has exceptions, each login that it revoked |
 //! | a required reauthentication | `session-revoked` | user |
 //! | a family revoked | `session-revoked` | user, application, and the family as a session |
 //! | an access token revoked | `session-revoked` | application, and its `jti` as a session |
 //! | a user suspended, resumed | `account-disabled`, `account-enabled` | user |
 //! | something else suspended | `session-revoked` | what was suspended |
-//! | a signal | its own | user, and perhaps a device |
+//! | a signal | the signal's event type | user, and perhaps a device |
 
 use std::sync::Arc;
 
@@ -36,8 +36,8 @@ const SESSION_REVOKED: &str = "https://schemas.openid.net/secevent/caep/event-ty
 const DISABLED: &str = "https://schemas.openid.net/secevent/risc/event-type/account-disabled";
 /// An account was enabled (RISC §2.4).
 const ENABLED: &str = "https://schemas.openid.net/secevent/risc/event-type/account-enabled";
-/// Tests whether a stream works (SSF §8.1.4). Streams don't request it: it is sent only to the
-/// stream that it is about.
+/// The event with which a receiver tests its stream (SSF §8.1.4). It needs no subscription, and is
+/// sent only to the stream being tested.
 pub(crate) const VERIFICATION: &str =
     "https://schemas.openid.net/secevent/ssf/event-type/verification";
 /// Notifies clients that a user has signed out (OpenID Connect Back-Channel Logout §2.4).
@@ -46,7 +46,7 @@ const LOGOUT: &str = "http://schemas.openid.net/event/backchannel-logout";
 pub(crate) const UPDATED: &str =
     "https://schemas.openid.net/secevent/ssf/event-type/stream-updated";
 
-/// An event to be sent.
+/// The content of a security event, before it is signed for a receiver.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct SecurityEvent {
     /// The event type URI.
@@ -57,8 +57,8 @@ pub(crate) struct SecurityEvent {
     pub(crate) details: Map<String, Value>,
     /// The only stream that receives the event, or `None` for all streams.
     pub(crate) target_stream: Option<StreamId>,
-    /// Numbers the events of one command. The number is the same on every node and each time, even
-    /// if the subject's data has changed meanwhile.
+    /// Distinguishes the events that result from the same command. It is a hash of the change, so
+    /// every node derives the same number on every attempt, even if the subject's data has changed.
     pub(crate) part: u64,
 }
 
@@ -68,7 +68,8 @@ pub(crate) fn supported() -> Vec<String> {
     built_in.into_iter().chain(signal::event_types()).collect()
 }
 
-/// Resolves types of events, which are given in full or by their last segments.
+/// Expands short event names such as `session-revoked` to their full URIs. Leaves URIs unchanged,
+/// and fails for an unknown short name.
 pub(crate) fn full_names(requested: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
     let known = supported();
     let short_name = |event: &str| event.rsplit('/').next().unwrap_or_default().to_owned();
@@ -86,8 +87,8 @@ pub(crate) fn full_names(requested: &[Arc<str>]) -> Result<Vec<Arc<str>>, String
     requested.iter().map(resolve).collect()
 }
 
-/// Checks that all these event types are supported. Receivers may request unsupported types, and
-/// see in the response which are delivered.
+/// Fails if any of the event types is unsupported. This check is for operators only: receivers may
+/// request unsupported types, and the response lists the types that they will get.
 pub(crate) fn check_types(events: &[Arc<str>]) -> Result<(), String> {
     let known = supported();
     let unknown = events.iter().find(|event| known.iter().all(|known| **known != ***event));
@@ -105,14 +106,16 @@ impl SecurityEvent {
         Self { event: event.into(), subject, details, target_stream: None, part: 0 }
     }
 
-    /// Creates the event for a receiver that was offline longer than the feed's retention, and must
-    /// end all older sessions. A receiver without `session-revoked` only gets a `stream-updated`
-    /// notice.
+    /// Creates the event for a receiver that has missed events, because it was offline for longer
+    /// than the feed's retention. It is a `session-revoked` for the whole tenant, so that the
+    /// receiver revokes all older sessions. A receiver that doesn't subscribe to `session-revoked`
+    /// gets `stream-updated` instead.
     pub(crate) fn missed(id: &StreamId, tenant: &TenantId, stream: &Stream, now: UnixMs) -> Self {
         let reason = "This receiver was away for longer than events are kept, and missed some.";
         let wants = |event: &str| {
             stream.events.is_empty() || stream.events.iter().any(|wanted| **wanted == *event)
         };
+
         let notice = if wants(SESSION_REVOKED) {
             let all = json!({ "format": "complex", "tenant": opaque(tenant.as_str()) });
             let at = now.0 / 1_000;
@@ -125,8 +128,9 @@ impl SecurityEvent {
         Self { target_stream: Some(id.clone()), ..notice }
     }
 
-    /// Returns the event's fields, including the subject. Okta, Apple and other receivers of older
-    /// drafts expect it there (SSF §3.1.1), for CAEP events always with the member `user`.
+    /// Returns the event's fields with a copy of the subject added. Okta, Apple and other receivers
+    /// that implement older drafts expect the subject inside the event (SSF §3.1.1). For CAEP
+    /// events, they also expect the user to be wrapped in a member `user`.
     pub(crate) fn fields(&self) -> Map<String, Value> {
         let mut fields = self.details.clone();
         if !self.event.contains("/ssf/") && !self.subject.is_null() {
@@ -146,8 +150,8 @@ fn opaque(id: &str) -> Value {
     json!({ "format": "opaque", "id": id })
 }
 
-/// Converts each user and token in a subject to the `opaque` format. The message implies the
-/// issuer.
+/// Converts each user and token in a subject identifier to the `opaque` format. This drops their
+/// `iss`, which the receiver can take from the enclosing token.
 pub(crate) fn as_opaque(subject: &Value) -> Value {
     let Value::Object(members) = subject else { return subject.clone() };
     if let Some(id) = members.get("sub").or(members.get("jti")).and_then(Value::as_str) {
@@ -156,10 +160,11 @@ pub(crate) fn as_opaque(subject: &Value) -> Value {
     members.iter().map(|(name, member)| (name.clone(), as_opaque(member))).collect()
 }
 
-/// Derives a stable number for an event. `discriminator` separates the events of one change.
+/// Hashes a change into the `part` of its event. `discriminator` distinguishes several events of
+/// the same change.
 fn event_part(change: &Change, discriminator: &str) -> u64 {
     let mut digest = Sha256::new();
-    // This can't fail, since the keys of our types are text.
+    // Serializing can't fail, because all map keys in a change are strings.
     digest.update(serde_json::to_vec(change).unwrap_or_default());
     digest.update(discriminator);
     u64::from_be_bytes(digest.finalize().first_chunk().copied().unwrap_or_default())
@@ -170,7 +175,7 @@ pub(crate) struct EventConverter<'a> {
     pub(crate) tables: &'a dyn ReadTables,
     pub(crate) tenant: &'a TenantId,
     pub(crate) now: UnixMs,
-    /// The issuer of the subjects' names.
+    /// The tenant's issuer URL, used as `iss` in subject identifiers.
     pub(crate) issuer: &'a str,
 }
 
@@ -178,8 +183,9 @@ impl EventConverter<'_> {
     /// Returns the events of a feed entry, in order.
     pub(crate) fn events(&self, entry: &FeedEntry) -> Result<Vec<SecurityEvent>, TablesError> {
         let mut events = Vec::new();
-        // A cutoff with exceptions is replaced by an event for each session and family that it
-        // ended, if the entry contains all of them.
+
+        // An event can't express a cutoff's exceptions. So such a cutoff is skipped if the entry
+        // lists all sessions and families that it revoked: each of those gets its own event.
         let is_itemized = |change: &Change| match change {
             Change::Cutoff { except, .. } => {
                 let more = |change: &Change| matches!(change, Change::Ended(ended) if ended.more);
@@ -187,13 +193,16 @@ impl EventConverter<'_> {
             }
             _ => false,
         };
-        // An erasure reports to watchers that its subject is not suspended. It enables no account.
+
+        // An erasure adds a `Resumed` change so that watchers forget the subject's suspension. That
+        // change must not become an `account-enabled` event.
         let is_from_erasure = |change: &Change| {
             let is_subject_cutoff = |other: &Change| {
                 matches!(other, Change::Cutoff { .. }) && other.subject() == change.subject()
             };
             matches!(change, Change::Resumed { .. }) && entry.changes.iter().any(is_subject_cutoff)
         };
+
         for change in new_changes(entry, false)
             .filter(|change| !is_itemized(change) && !is_from_erasure(change))
         {
@@ -205,6 +214,7 @@ impl EventConverter<'_> {
         Ok(events)
     }
 
+    /// Returns the events for one change, each with its discriminator for [`event_part`].
     fn convert_change(
         &self,
         at: UnixMs,
@@ -218,6 +228,7 @@ impl EventConverter<'_> {
         let account = |event, user| {
             SecurityEvent::new(event, user, json!({ "event_timestamp": at.0 / 1_000 }))
         };
+
         let converted = match change {
             Change::SessionEnded { session } => {
                 revoked(self.session(session)?, "The user has signed out, or was signed out.")
@@ -249,14 +260,16 @@ impl EventConverter<'_> {
                 let subject = self.complex([("user", self.user(subject))]);
                 revoked(subject, "The user has to sign in again.")
             }
-            // Receivers need not know `jwt_id`, except as a member (CAEP Interoperability §2.5).
+            // Wrap the token in a complex subject, because receivers need not support `jwt_id` as a
+            // top-level subject (CAEP Interoperability §2.5).
             Change::AccessTokenRevoked { jti, client } => {
                 let token = json!({ "format": "jwt_id", "iss": self.issuer, "jti": jti.as_str() });
                 let members =
                     [("application", Some(opaque(client.as_str()))), ("session", Some(token))];
                 revoked(self.complex(members), "The access token was revoked.")
             }
-            // Only a user is an account (RISC §2.3).
+            // Account events apply only to users (RISC §2.3). Other suspensions become
+            // `session-revoked`.
             Change::Suspended { what: what @ Suspendable::Subject(_) } => {
                 account(DISABLED, self.suspended_subject(what)?)
             }
@@ -278,6 +291,7 @@ impl EventConverter<'_> {
         let details: Map<String, Value> = serde_json::from_str(&signal.details).unwrap_or_default();
         let mut event = SecurityEvent::new(&signal.event, Value::Null, Value::Object(details));
         event.target_stream = signal.stream.clone();
+
         event.subject = match (&signal.subject, &signal.stream) {
             (Some(subject), _) => {
                 let details = &mut event.details;
@@ -285,6 +299,8 @@ impl EventConverter<'_> {
                 // Receivers may require a reason (CAEP Interoperability §3).
                 let reason = || json!({ "en": "The authorization server has reported it." });
                 details.entry("reason_admin").or_insert_with(reason);
+
+                // Move a device from the signal's details into the subject identifier.
                 let device =
                     details.get("subject").and_then(|members| members.get("device")).cloned();
                 if device.is_some() {
@@ -304,16 +320,19 @@ impl EventConverter<'_> {
         is_known.then(user)
     }
 
-    /// Builds a complex subject. A lone user stays a simple subject, and no members means the whole
+    /// Builds a complex subject identifier from the members that are present. If `user` is the only
+    /// member, returns it as a simple subject. If there are no members, the subject is the whole
     /// tenant.
     fn complex<const N: usize>(&self, members: [(&str, Option<Value>); N]) -> Value {
         let members = members.into_iter().filter_map(|(name, id)| Some((name.to_owned(), id?)));
         let mut members: Map<String, Value> = members.collect();
+
         match (members.len(), members.remove("user")) {
             (1, Some(user)) => return user,
             (0, _) => drop(members.insert("tenant".to_owned(), opaque(self.tenant.as_str()))),
             (_, user) => members.extend(user.map(|user| ("user".to_owned(), user))),
         }
+
         members.insert("format".to_owned(), "complex".into());
         Value::Object(members)
     }
@@ -358,6 +377,7 @@ impl EventConverter<'_> {
                 let event = SecurityEvent::new(LOGOUT, subject, json!({}));
                 events.push(SecurityEvent { part: event_part(change, discriminator), ..event });
             };
+
             let ended = match change {
                 Change::SessionEnded { session } => std::slice::from_ref(session),
                 Change::Ended(ended) => match &ended.subject {
@@ -369,12 +389,14 @@ impl EventConverter<'_> {
                 },
                 _ => continue,
             };
+
             for session in ended {
                 let tables = self.tables;
                 let now = self.now;
                 let tenant = self.tenant;
                 let user = read::signed_in(tables, now, tenant, session, client);
                 let Some(user) = none_if_refused(user)?.flatten() else { continue };
+
                 let sid = session.as_str();
                 let subject = if pairwise || user == personal_data::erased_subject() {
                     json!({ "sid": sid })
@@ -399,7 +421,11 @@ fn reason(cause: RevocationCause) -> &'static str {
     }
 }
 
-/// Returns an entry's changes, except those about logins that had already ended.
+/// Returns an entry's changes, without those that follow a `WasOver` marker: their login had
+/// already ended, and receivers were notified then.
+///
+/// With `for_client`, which back-channel logout uses, such a change is skipped only if the clients
+/// were notified, too.
 fn new_changes(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
     let mut is_known = false;
     entry.changes.iter().filter(move |change| {
@@ -412,7 +438,8 @@ fn new_changes(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Cha
     })
 }
 
-/// Maps a refused read, whose rows no longer exist, to `None`.
+/// Converts a read's refusal to `None`, since it means that the rows no longer exist. Storage
+/// errors are passed on.
 fn none_if_refused<V>(found: Result<V, Error>) -> Result<Option<V>, TablesError> {
     match found {
         Ok(view) => Ok(Some(view)),

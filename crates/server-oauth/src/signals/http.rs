@@ -1,5 +1,5 @@
-//! Revocations by public standards: OpenID Shared Signals 1.0 (discovery, management of streams,
-//! and polling, RFC 8936), the keys that sign them, and Token Status Lists.
+//! The HTTP endpoints for OpenID Shared Signals 1.0 (discovery, stream management, and polling as
+//! in RFC 8936), for the issuers' public keys, and for Token Status Lists.
 //!
 //! Keys, lists and the discovery document are public. A stream belongs to the identity that created
 //! it. Using streams needs the same permission as watching revocations.
@@ -30,8 +30,10 @@ pub fn routes(transmitter: Arc<Transmitter>) -> Router {
         .merge(receiver_route(MethodFilter::PATCH, |receiver| change(receiver, false)))
         .merge(receiver_route(MethodFilter::PUT, |receiver| change(receiver, true)))
         .merge(receiver_route(MethodFilter::DELETE, delete));
+
     let status = receiver_route(MethodFilter::GET, read_status);
     let status = status.merge(receiver_route(MethodFilter::POST, set_status));
+
     Router::new()
         .route("/.well-known/ssf-configuration", get(discover))
         .route("/.well-known/ssf-configuration/{*issuer}", get(discover))
@@ -53,6 +55,7 @@ where
     A: Future<Output = HttpResult> + Send + 'static,
 {
     type PathParams = Path<HashMap<String, String>>;
+
     let handler =
         move |State(transmitter), Path(path): PathParams, request: Request| async move {
             let has_token = request.headers().contains_key(AUTHORIZATION);

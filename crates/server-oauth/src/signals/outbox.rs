@@ -1,8 +1,9 @@
-//! The events that a stream has yet to receive. They are made from the feed each time they are
-//! sent.
+//! The events that a stream has yet to receive. They are not stored, but derived from the tenant's
+//! feed for each delivery.
 //!
 //! A receiver acknowledges events one by one (RFC 8936 §2.4), and not always in order. So its
-//! progress consists of the last event before which none is missing, and a few events after it.
+//! progress has two parts: the position through which all events are acknowledged, and a short list
+//! of later events that were acknowledged out of order.
 
 use std::collections::HashSet;
 
@@ -25,23 +26,24 @@ use super::events::{EventConverter, SecurityEvent, UPDATED, VERIFICATION, as_opa
 use crate::jwt::sign::{self, SigningError};
 use crate::signals::retry_schedule::StreamKey;
 
-/// Maximum feed entries per scan. A scan blocks the applying of commands.
+/// Maximum feed entries per scan. It is low because the node can't apply commands during a scan.
 const SCAN_ENTRIES_MAX: usize = 32;
 /// A scan ends early once it has found this many events.
 const SCAN_EVENTS_MAX: usize = 64;
 /// Lifetime of a logout token (Back-Channel Logout §2.4).
 const LOGOUT_TOKEN_LIFETIME_S: u64 = 120;
-/// Interval at which an idle stream's progress is stored again, to stay within the feed's
-/// retention.
+/// Interval at which an idle stream's progress is stored again. Otherwise the progress would become
+/// older than the feed's retention, and the stream would appear to have missed events.
 const PROGRESS_RENEWAL_INTERVAL: DurationMs = DurationMs::from_secs(60 * 60);
-/// Progress is also stored after this many entries without an event, so that the next scan skips
-/// them.
+/// After skipping more than this many feed entries without an event, the stream's progress is
+/// stored, so that the next scan doesn't read them again.
 const SKIPPED_ENTRIES_MAX: usize = 512;
-/// A receiver that has missed events has this time to receive the rest before it is notified of
-/// missed events again.
+/// After a receiver is notified that it has missed events, it has this long to catch up on the
+/// retained events before it is notified again.
 const GAP_CATCH_UP_WINDOW: DurationMs = DurationMs::from_secs(60 * 60);
-/// How long a refused event is retried, at least hourly. If it left the feed first, the receiver
-/// would count as offline, and get an event that ends all older sessions.
+/// How long a refused event is retried. Retries are at most an hour apart, so the last one happens
+/// before the event expires from the feed. Otherwise the receiver would appear to have missed
+/// events, and would be told to revoke all older sessions.
 const REFUSED_RETRY_WINDOW: DurationMs = DurationMs(FEED_RETENTION.0 - 2 * 60 * 60 * 1_000);
 
 /// An event that a stream has yet to receive.
@@ -65,13 +67,14 @@ impl PendingEvent {
     }
 }
 
-/// How far a feed was read, and the cluster's clock there.
+/// The position up to which the feed has been scanned, and the cluster's time at that position.
 type ReadProgress = (EventPosition, UnixMs);
 
-/// The events of a command, and its time.
+/// A command's position and time, and the events that result from it.
 type CommandEvents = (Position, UnixMs, Vec<SecurityEvent>);
 
-/// The result of a scan. The next scan reads only the pending commands and newer entries.
+/// The point at which an outbox scan resumes. With it, the next scan reads only the commands that
+/// had pending events, and newer feed entries.
 #[derive(Default)]
 pub(crate) struct OutboxCursor {
     /// Commands with events that the receiver has yet to accept.
@@ -79,14 +82,15 @@ pub(crate) struct OutboxCursor {
     scanned_to: ReadProgress,
 }
 
-/// How far to read. Reading ends when one of these numbers is reached.
+/// Limits for reading an outbox. Reading stops at the limit on events or on feed entries, whichever
+/// comes first.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadLimit {
-    /// Events for the stream, besides those that its receiver has refused.
+    /// Maximum number of events, not counting those that the receiver has refused.
     pub(crate) items: usize,
-    /// Refused events that await a retry.
+    /// The number of refused events that await a retry. They are read in addition to `items`.
     pub(crate) refused: usize,
-    /// Entries of the feed.
+    /// Maximum number of feed entries to scan.
     pub(crate) entries: usize,
 }
 
@@ -95,11 +99,13 @@ impl ReadLimit {
         Self { items, refused: 0, entries: usize::MAX }
     }
 
-    /// Returns how many events to read if `capacity` more can be acknowledged out of order. Refused
-    /// events don't count against it, or they could block all other events.
+    /// Returns how many events to read, given that `capacity` more events can be acknowledged out
+    /// of order. Refused events are added on top, since they could otherwise fill the limit and
+    /// block all newer events.
     fn max_events(self, capacity: usize) -> usize {
         match capacity {
-            // The first event alone gets its last attempt: see [`Outbox::is_full`].
+            // The outbox is full (see [`Outbox::is_full`]). Read only the oldest event, for its
+            // last attempt.
             0 => 1,
             _ => self.items.clamp(1, capacity).saturating_add(self.refused),
         }
@@ -111,26 +117,27 @@ pub(crate) struct Outbox {
     pub(crate) tenant: TenantId,
     pub(crate) id: StreamId,
     pub(crate) stored: StoredStream,
-    /// The client, if the stream delivers its logouts.
+    /// The OAuth client, if this stream delivers back-channel logouts.
     client: Option<ClientId>,
     issuer: Issuer,
     acknowledged: Acknowledged,
-    /// Pending events in order; as many as were requested.
+    /// The pending events in feed order, at most `pending_max` of them.
     pending: Vec<PendingEvent>,
-    /// Reading ends when this many are pending.
+    /// Reading stops once this many events are pending.
     pending_max: usize,
     scanned_to: ReadProgress,
-    /// The number of entries read. `skipped_entries` of them came before the first event.
+    /// The number of feed entries scanned.
     entries_read: usize,
+    /// The number of feed entries scanned while no event was pending.
     skipped_entries: usize,
     /// The feed no longer contains the oldest entries that the stream has yet to receive.
     has_missed: bool,
 }
 
 impl Outbox {
-    /// Reads the next events for a stream. `before` is the result of an earlier scan. Returns
-    /// `None` if there is no such stream, or if the tenant has no issuer. A stream whose owner may
-    /// not receive events counts as paused.
+    /// Reads the next events for a stream, resuming at the `cursor` of an earlier scan if there is
+    /// one. Returns `None` if there is no such stream, or if the tenant has no issuer. A stream
+    /// whose owner may not receive events is treated as paused.
     pub(crate) async fn read(
         node: &Node,
         tenant: &TenantId,
@@ -145,6 +152,7 @@ impl Outbox {
             {
                 stream.status = Status::Paused;
             }
+
             let has_gap = match &found {
                 Some((_, done)) => stream::has_missed_events(rows, tenant, done, meta.clock)?,
                 None => false,
@@ -154,7 +162,9 @@ impl Outbox {
         let (Some((stored, acknowledged)), Some(issuer), now, has_gap) = found else {
             return Ok(None);
         };
-        // Events that are acknowledged out of order are stored one by one: send no more than fit.
+
+        // Each out-of-order acknowledgement is stored individually, and their number is limited.
+        // Don't read more events than could still be acknowledged.
         let max = limit.max_events(ACKNOWLEDGED_AHEAD_MAX.saturating_sub(acknowledged.ahead.len()));
         let client = match &stored.stream.delivery {
             Delivery::Logout { .. } => ClientId::new(id.as_str()).ok(),
@@ -177,6 +187,8 @@ impl Outbox {
             skipped_entries: 0,
             has_missed,
         };
+
+        // The notice about missed events goes before all other events.
         if has_missed {
             let content = SecurityEvent::missed(&outbox.id, tenant, &outbox.stored.stream, now);
             outbox.pending.push(PendingEvent {
@@ -185,22 +197,25 @@ impl Outbox {
                 content,
             });
         }
+
         let before = before.unwrap_or_default();
         if outbox.rescan(node, &before.pending)? {
             outbox.scanned_to = outbox.scanned_to.max(before.scanned_to);
         }
+
         while outbox.pending.len() < max && outbox.entries_read < limit.entries {
             if !outbox.scan_next(node)? {
                 break;
             }
-            // The feed may contain a whole day.
+            // Let other tasks run, because the feed may hold a whole day of entries.
             yield_now().await;
         }
         Ok(Some(outbox))
     }
 
-    /// Reads the events of these commands, and returns whether all of them fit. They are made
-    /// again, since their subject may have been erased meanwhile.
+    /// Adds the events of the commands at the `pending` positions, and returns whether the outbox
+    /// has capacity left. The events are derived anew, because their subject may have been erased
+    /// since the previous scan.
     fn rescan(&mut self, node: &Node, pending: &[Position]) -> Result<bool, TablesError> {
         for chunk in pending.chunks(SCAN_ENTRIES_MAX) {
             let found = node.view(|rows, meta| {
@@ -213,6 +228,7 @@ impl Outbox {
                 let events = entries.iter().map(|entry| self.events(rows, meta.clock, entry));
                 events.collect::<Result<Vec<_>, _>>()
             })?;
+
             if !self.add(found) {
                 return Ok(false);
             }
@@ -220,7 +236,7 @@ impl Outbox {
         Ok(self.pending.len() < self.pending_max)
     }
 
-    /// Returns the events of an entry.
+    /// Converts a feed entry into this stream's kind of events: logouts or security events.
     fn events(
         &self,
         rows: &dyn ReadTables,
@@ -237,7 +253,7 @@ impl Outbox {
         Ok((entry.position, entry.at, events))
     }
 
-    /// Adds these events, and returns whether all of them fit.
+    /// Adds the events of several commands. Returns `false` if it had to stop at `pending_max`.
     fn add(&mut self, found: Vec<CommandEvents>) -> bool {
         for (position, at, events) in found {
             for content in events {
@@ -266,12 +282,14 @@ impl Outbox {
                 items += events.2.len();
                 found.push(events);
             }
+
             let is_at_end = found.len() == entries.len() && entries.len() < SCAN_ENTRIES_MAX;
             Ok((
                 found,
                 is_at_end.then_some((EventPosition::last_in_command(meta.position), meta.clock)),
             ))
         })?;
+
         self.entries_read += found.len();
         self.skipped_entries += if self.pending.is_empty() { found.len() } else { 0 };
         if !self.add(found) {
@@ -289,6 +307,7 @@ impl Outbox {
             Some(only) => *only == self.id,
             None => stream.events.is_empty() || stream.events.contains(&content.event),
         };
+
         if event <= self.scanned_to.0 {
             return;
         }
@@ -305,7 +324,8 @@ impl Outbox {
         self.pending.iter().filter(move |item| is_enabled || &*item.content.event == UPDATED)
     }
 
-    /// Returns the earlier account-state events that `newer` supersedes.
+    /// Returns the pending events that `newer` makes obsolete: earlier `account-disabled` and
+    /// `account-enabled` events for the same user.
     pub(crate) fn superseded_by(
         &self,
         newer: &PendingEvent,
@@ -323,6 +343,8 @@ impl Outbox {
     pub(crate) fn progress_after(&self, received: &HashSet<EventPosition>) -> Acknowledged {
         let first = self.pending.iter().position(|item| !received.contains(&item.position));
         let (delivered, rest) = self.pending.split_at(first.unwrap_or(self.pending.len()));
+        // Advance to just before the first event that was not received. If the notice about missed
+        // events is still outstanding, don't advance at all.
         let (through, at) = match rest.first() {
             _ if self.has_missed && delivered.is_empty() => {
                 (self.acknowledged.through, self.acknowledged.at)
@@ -332,8 +354,9 @@ impl Outbox {
                 .scanned_to
                 .max(delivered.last().map(|last| (last.position, last.at)).unwrap_or_default()),
         };
-        // The receiver has been notified of the missed events, and gets the rest of those that
-        // still exist.
+
+        // Once the notice about missed events is delivered, move the time into the feed's
+        // retention. The receiver then gets the retained events instead of the same notice again.
         let at = match delivered.first().filter(|_| self.has_missed) {
             Some(missed) => {
                 let earliest =
@@ -342,6 +365,7 @@ impl Outbox {
             }
             None => at.max(self.acknowledged.at),
         };
+
         let ahead = rest.iter().map(|item| item.position).filter(|event| received.contains(event));
         Acknowledged { through, at, ahead: ahead.collect() }
     }
@@ -350,7 +374,8 @@ impl Outbox {
     pub(crate) fn needs_renewal(&self) -> bool {
         let is_old = self.pending.is_empty()
             && self.scanned_to.1.since(self.acknowledged.at) > PROGRESS_RENEWAL_INTERVAL;
-        // A stream that is paused for too long misses events. A renewal must not hide the gap.
+        // A stream that is paused for longer than the feed's retention misses events. Renewing its
+        // progress would hide that gap.
         let is_enabled = self.stored.stream.status == Status::Enabled;
         let has_all = is_enabled || feed::reaches_back_to(self.acknowledged.at, self.scanned_to.1);
         (is_old || self.skipped_entries > SKIPPED_ENTRIES_MAX) && has_all && !self.has_missed
@@ -387,7 +412,7 @@ impl Outbox {
         OutboxCursor { pending, scanned_to: self.scanned_to }
     }
 
-    /// Returns the key of this version of the stream.
+    /// Returns the tenant, id and version of the stream, which identify its retry state.
     pub(crate) fn stream_key(&self) -> StreamKey {
         (self.tenant.clone(), self.id.clone(), self.stored.version)
     }
@@ -410,6 +435,7 @@ impl Outbox {
         if is_known && progress.ahead.is_empty() {
             return Ok(());
         }
+
         let operation = AcknowledgeEvents {
             tenant: self.tenant.clone(),
             id: self.id.clone(),
@@ -445,9 +471,10 @@ impl Outbox {
             "jti": self.jti(*position),
             "events": { &*content.event: {} },
         });
+
         let kind = if let Delivery::Logout { .. } = self.stored.stream.delivery {
-            // Clients may refuse a `jti` that they have seen, even if they failed to end the
-            // session (Back-Channel Logout §2.6). So each attempt has another one.
+            // Give each attempt a different `jti`. A client may refuse a `jti` that it has seen
+            // before, even if it failed to log the user out then (Back-Channel Logout §2.6).
             claims["jti"] = format!("{}.{:x}", self.jti(*position), now.0).into();
             claims["exp"] = (issued_s + LOGOUT_TOKEN_LIFETIME_S).into();
             if let Value::Object(user) = &content.subject {
@@ -461,6 +488,7 @@ impl Outbox {
                 subject = as_opaque(&subject);
                 fields.entry("subject").and_modify(|subject| *subject = as_opaque(subject));
             }
+
             claims["events"][&*content.event] = Value::Object(fields);
             claims["toe"] = (at.0 / 1_000).into();
             claims["sub_id"] = subject;
@@ -481,10 +509,11 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    /// Builds an outbox that is acknowledged through position 5 and has these pending events.
+    /// Builds an outbox that is acknowledged through position 5 at hour 1, and scanned through
+    /// position 9 at hour 100. `next` lists the pending events with their times in hours.
     fn outbox(has_missed: bool, next: &[(EventPosition, u64)]) -> Outbox {
-        let id = StreamId::new("rp").expect("a good id");
-        let tenant = TenantId::new("acme").expect("a good id");
+        let id = StreamId::new("rp").expect("the id is valid");
+        let tenant = TenantId::new("acme").expect("the id is valid");
         let empty = || "".into();
         let stream = Stream {
             owner: empty(),
@@ -528,15 +557,19 @@ mod tests {
     fn progress_ends_before_the_first_event_that_was_not_received() {
         let next = [(event(6, 3), 2), (event(6, 8), 2), (event(8, 1), 3)];
         let outbox = outbox(false, &next);
+
         let progress = |received: &[EventPosition]| {
             let progress = outbox.progress_after(&received.iter().copied().collect());
             (progress.through, progress.at.0 / HOUR, progress.ahead)
         };
+
         assert_eq!(progress(&[]), (event(6, 2), 2, vec![]));
         assert_eq!(progress(&[event(6, 3)]), (event(6, 7), 2, vec![]));
         assert_eq!(progress(&[event(6, 3), event(8, 1)]), (event(6, 7), 2, vec![event(8, 1)]));
         let all = next.map(|(event, _)| event);
         assert_eq!(progress(&all), (EventPosition::last_in_command(Position(9)), 100, vec![]));
+
+        // A `jti` is parsed only in exactly the form in which it was issued.
         let jti = outbox.jti(event(6, 8));
         assert_eq!(outbox.parse_jti(&jti), Some(event(6, 8)));
         assert_eq!(
@@ -551,7 +584,9 @@ mod tests {
         let is_last = |outbox: &Outbox, hours| {
             outbox.is_last_attempt(&outbox.pending[0], UnixMs(hours * HOUR))
         };
-        assert!(!is_last(&outbox, 25), "it has accepted nothing: it may really be away");
+        assert!(!is_last(&outbox, 25), "the receiver may be offline, so retries must continue");
+
+        // The receiver accepts a later event, which shows that it is online.
         outbox.acknowledged.ahead.push(event(8, 1));
         assert!(!is_last(&outbox, 23) && is_last(&outbox, 25));
     }
@@ -560,7 +595,7 @@ mod tests {
     fn refused_events_do_not_count_against_read_limit() {
         let limit = ReadLimit { refused: 900, ..ReadLimit::items(16) };
         assert_eq!([1_024, 124, 1].map(|capacity| limit.max_events(capacity)), [916, 916, 901]);
-        assert_eq!(limit.max_events(0), 1, "the first one has its last attempt");
+        assert_eq!(limit.max_events(0), 1, "a full outbox reads only its oldest event");
         assert_eq!(
             [1_024, 7, 0].map(|capacity| ReadLimit::items(16).max_events(capacity)),
             [16, 7, 1]
@@ -571,12 +606,15 @@ mod tests {
     fn progress_is_renewed_unless_paused_stream_missed_events() {
         let mut idle = outbox(false, &[]);
         assert!(idle.needs_renewal());
+
         idle.stored.stream.status = Status::Paused;
-        assert!(!idle.needs_renewal(), "it was paused for four days");
+        assert!(!idle.needs_renewal(), "a renewal would hide the gap of a long pause");
+
         idle.acknowledged.at = idle.scanned_to.1;
-        assert!(!idle.needs_renewal(), "it is new");
+        assert!(!idle.needs_renewal(), "recent progress needs no renewal");
+
         idle.skipped_entries = SKIPPED_ENTRIES_MAX + 1;
-        assert!(idle.needs_renewal(), "much was read in vain");
+        assert!(idle.needs_renewal(), "skipping many entries must cause a renewal");
         assert!(!outbox(false, &[(event(6, 3), 2)]).needs_renewal());
     }
 
@@ -589,11 +627,15 @@ mod tests {
             (outbox.pending[0].event(), &content.subject["tenant"]["id"]),
             ("session-revoked", &json!("acme"))
         );
+
+        // The progress doesn't move until the receiver acknowledges the notice.
         let progress = outbox.progress_after(&HashSet::new());
         assert_eq!(
             (progress.through, progress.at),
             (outbox.acknowledged.through, outbox.acknowledged.at)
         );
+
+        // After the acknowledgement, the receiver has one hour to catch up.
         let progress = outbox.progress_after(&HashSet::from([missed]));
         assert!(progress.through >= missed && progress.through < event(6, 3));
         assert!(feed::reaches_back_to(progress.at, UnixMs(100 * HOUR + 1)));

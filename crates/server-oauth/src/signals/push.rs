@@ -48,8 +48,8 @@ const HEALTHY_CALLS_PER_HOST_MAX: usize = 8;
 /// Maximum concurrent calls per host to failing receivers. Healthy receivers never wait for these
 /// calls.
 const FAILING_CALLS_PER_HOST_MAX: usize = 4;
-/// Events after which a receiver's progress is stored. For logouts it is stored after each event: a
-/// receiver may treat a repeated one as an attack.
+/// A receiver's progress is stored after this many events. For logouts it is stored after every
+/// event, because a receiver may treat a repeated logout as an attack.
 const PROGRESS_BATCH_SIZE: usize = 16;
 /// Events per scan for one receiver, excluding refused events. They stay in memory while the worker
 /// waits for a permit.
@@ -60,19 +60,22 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Upper limit for a receiver's `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60 * 60);
-/// A call that takes longer continues in the background, and stops blocking other events.
+/// A call to a receiver that takes longer than this continues in the background, so that it doesn't
+/// block later events.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(500);
 /// The slow-call threshold while another call to the receiver is already slow.
 const REPEATED_SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(50);
-/// Maximum background calls, in total and per receiver. At the limit, the next event waits.
+/// Maximum slow calls in the background, for all receivers together. At the limit, a slow call
+/// blocks its receiver's next event.
 const SLOW_CALLS_MAX: usize = 64;
+/// Maximum slow calls in the background for one receiver.
 const SLOW_CALLS_PER_RECEIVER_MAX: usize = 8;
-/// A receiver counts as down after consecutive failures for this many users. Its next event then
-/// waits for a backoff.
+/// A receiver is considered down once events about this many different users have failed in a row.
+/// The worker then backs off before it sends the next event.
 const DOWN_AFTER_USERS: usize = 3;
 /// A receiver also counts as down after this many consecutive failed events.
 const DOWN_AFTER_EVENTS: usize = 16;
-/// How often the leader checks a receiver without new events, to renew its progress.
+/// Interval at which the worker of an idle receiver wakes up to renew the stream's progress.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// Poll interval for a paused or disabled stream, which can only receive `stream-updated`.
 const PAUSED_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -122,6 +125,7 @@ impl CallLimiter {
         if let Some(permits) = hosts.get(host).and_then(Weak::upgrade) {
             return permits;
         }
+
         hosts.retain(|_, permits| permits.strong_count() > 0);
         let permits =
             Arc::new(CallPermits::new(HEALTHY_CALLS_PER_HOST_MAX, FAILING_CALLS_PER_HOST_MAX));
@@ -130,7 +134,8 @@ impl CallLimiter {
     }
 }
 
-/// A worker's state, based on the receiver's recent responses.
+/// The delivery state that a worker keeps for its receiver: accepted events, recent failures and
+/// background calls.
 #[derive(Default)]
 struct ReceiverHealth {
     /// Where the next outbox scan resumes.
@@ -139,16 +144,21 @@ struct ReceiverHealth {
     accepted: HashSet<EventPosition>,
     /// The total number of accepted events.
     accepted_count: u64,
-    /// The event that failed last. It gets a second attempt before the others.
+    /// The event that failed most recently. It is retried once before it is postponed.
     failed: Option<EventPosition>,
-    /// The number of events postponed since the last success. `failed_users` holds their users.
+    /// The number of events postponed since the last success.
     consecutive_failures: usize,
+    /// The users that the events counted in `consecutive_failures` are about.
     failed_users: HashSet<String>,
-    /// Probes sent since the last success.
+    /// The number of trial deliveries since the receiver went down. Each sends a single event to
+    /// test whether it has recovered.
     probes: usize,
-    /// Background calls, each with its event's user and the `accepted_count` at its start.
+    /// The slow calls that run in the background, by event. Each value holds the event's user, and
+    /// `accepted_count` at the start of the call.
     slow: HashMap<EventPosition, (String, u64)>,
+    /// The tasks that run the slow calls.
     calls: JoinSet<LateResponse>,
+    /// Responses to slow calls that have not been handled yet.
     late: Vec<LateResponse>,
 }
 
@@ -174,7 +184,7 @@ impl From<String> for Backoff {
 /// The result of one round of calls to a receiver.
 #[derive(Default)]
 struct RoundResult {
-    /// The number of events that were settled.
+    /// The number of events that were accepted, or dropped after their last attempt.
     received: usize,
     /// Why the round ended early.
     failed: Option<Backoff>,
@@ -211,8 +221,9 @@ impl ReceiverHealth {
         self.failed_users.clear();
     }
 
-    /// Picks an event to probe whether the receiver has recovered. Alternates between the oldest
-    /// event and each of the others, since the receiver may refuse only some.
+    /// Picks at most one event to test whether a receiver that is down has recovered. Every other
+    /// trial uses the oldest event. The trials in between cycle through all events, because the
+    /// receiver may refuse only some of them. Picks nothing while a slow call is running.
     fn probe<'o>(&mut self, ready: &[&'o PendingEvent]) -> Vec<&'o PendingEvent> {
         self.probes += 1;
         let nth = if self.probes % 2 == 1 { 0 } else { self.probes / 2 % ready.len().max(1) };
@@ -235,7 +246,7 @@ impl ReceiverHealth {
                         return;
                     }
                 }
-                // The sender of this channel exists as long as the node.
+                // `changed` can't fail, because the channel's sender lives as long as the node.
                 _ = wakes.changed(), if wake_early => return,
                 () = sleep_until(deadline) => return,
             }
@@ -249,6 +260,7 @@ impl PushDelivery {
         Box::pin(Self::manage_workers(transmitter))
     }
 
+    /// Keeps one worker running per push stream while this node is the leader, and none otherwise.
     async fn manage_workers(transmitter: Arc<Transmitter>) {
         let this = Arc::new(Self { transmitter, limiter: CallLimiter::new() });
         let mut workers: HashMap<StreamKey, Worker> = HashMap::new();
@@ -278,7 +290,8 @@ impl PushDelivery {
         let mut streams = Vec::new();
         for (tenant, _) in node.view(|rows, _| issuer::load_all(rows))? {
             for (id, stored) in node.view(|rows, _| stream::list_for_tenant(rows, &tenant))? {
-                // A stream that is not enabled is included: its receiver is notified of that.
+                // Include paused and disabled streams, because their receivers still get
+                // `stream-updated`.
                 if stored.stream.delivery != Delivery::Poll {
                     streams.push((tenant.clone(), id, stored.version));
                 }
@@ -287,12 +300,15 @@ impl PushDelivery {
         Ok(streams)
     }
 
+    /// Runs the worker of one stream: sends the due events, then waits for a backoff, a retry or
+    /// new events.
     async fn serve(&self, name: &StreamKey) {
         let (tenant, id, _) = name;
         let Ok(feed) = self.transmitter.services.feed(tenant) else { return };
         let mut wakes = feed.subscribe();
         let mut backoff = INITIAL_BACKOFF;
         let mut health = ReceiverHealth::default();
+
         loop {
             wakes.borrow_and_update();
             let round = self.send_due(name, &mut health).await;
@@ -303,6 +319,7 @@ impl PushDelivery {
             if round.received > 0 {
                 backoff = INITIAL_BACKOFF;
             }
+
             let now = Instant::now();
             let (deadline, wake_early) = match round.failed {
                 Some(Backoff { reason, retry_after }) => {
@@ -321,7 +338,8 @@ impl PushDelivery {
                         .transmitter
                         .retries
                         .with_receiver(name, |refused| refused.next_retry());
-                    // An event may also wait for a call about the same user.
+                    // Wait at least `INITIAL_BACKOFF`. A retry may be due but blocked by a slow
+                    // call about the same user, which would cause a busy loop.
                     (
                         retry_at.map_or(now + IDLE_POLL_INTERVAL, |retry_at| {
                             retry_at.max(now + INITIAL_BACKOFF)
@@ -330,6 +348,7 @@ impl PushDelivery {
                     )
                 }
             };
+
             health.wait_for_work(deadline, &mut wakes, wake_early).await;
         }
     }
@@ -343,10 +362,13 @@ impl PushDelivery {
         let (tenant, id, version) = name;
         let retries = &self.transmitter.retries;
         let node = &self.transmitter.services.node;
+
         let caught_up = catch_up(node, Instant::now() + CLUSTER_TIMEOUT).await;
         let began = caught_up.map_err(|failure| failure.message.into_owned())?;
         let since = Instant::now();
+        // Estimates the cluster's current time without another read barrier.
         let now = || began.plus(DurationMs(since.elapsed().as_millis() as u64));
+
         let postponed = retries.with_receiver(name, |refused| refused.count());
         let limit = ReadLimit {
             refused: postponed + health.slow.len(),
@@ -359,25 +381,30 @@ impl PushDelivery {
             // The stream has changed: another worker serves it, or it is polled now.
             return Ok(round);
         }
+
         round.is_paused = outbox.stored.stream.status != Status::Enabled;
         health.cursor = Some(outbox.cursor());
         health.accepted.retain(|event| outbox.find(*event).is_some());
-        // Forgets the retry times of events that are no longer in the feed. A full outbox contains
-        // the first event alone.
+
+        // Drop the retry state of events that are no longer due. Skip this for a full outbox, which
+        // lists only its oldest event.
         if !outbox.is_full() {
             let due: HashSet<EventPosition> = outbox.due().map(|item| item.position).collect();
             retries.with_receiver(name, |refused| refused.retain(|event| due.contains(&event)));
         }
+
         if outbox.needs_renewal() || !health.accepted.is_empty() {
             self.store_progress(&outbox, health).await?;
         }
+
+        // Handle the responses of slow calls that have completed in the background.
         while let Some(late) = health.calls.try_join_next() {
             health.late.extend(late.ok());
         }
         for LateResponse { event, response } in std::mem::take(&mut health.late) {
             let slow_call = health.slow.remove(&event);
             let Some(item) = outbox.find(event) else { continue };
-            // The receiver accepted other events meanwhile, so the failure is specific to this
+            // If the receiver accepted other events during the call, a failure is specific to this
             // event.
             let fails_alone = slow_call.is_some_and(|(_, count)| count < health.accepted_count);
             match self.handle_response(&outbox, item, now(), response, fails_alone, health) {
@@ -385,12 +412,14 @@ impl PushDelivery {
                 Err(backoff) => round.failed = Some(backoff),
             }
         }
+
         let batch_size = match &outbox.stored.stream.delivery {
             Delivery::Logout { .. } => 1,
             _ => PROGRESS_BATCH_SIZE,
         };
-        // New events go first. Otherwise many refused ones, each of which is due once an hour,
-        // would take all calls of a receiver that gets only one in a minute.
+
+        // Send new events before retries. A failing receiver may get only one call per minute, and
+        // the hourly retries of many refused events could use up all of those calls.
         let (retried, new): (Vec<_>, Vec<_>) = outbox
             .due()
             .partition(|item| retries.with_receiver(name, |refused| refused.has(item.position)));
@@ -399,10 +428,12 @@ impl PushDelivery {
             queue.retain(|item| self.is_ready(&outbox, item, health));
             queue = health.probe(&queue);
         }
+
         let mut stored_count = 0;
         for item in queue {
             if round.failed.is_some() || health.accepted.len() >= outbox.capacity().max(1) {
-                // Further acknowledgements would not fit. The next scan starts immediately.
+                // Stop after a failure, or when no more acknowledgements could be stored. In the
+                // latter case, the next scan starts immediately.
                 break;
             }
             if !self.is_ready(&outbox, item, health) {
@@ -412,17 +443,20 @@ impl PushDelivery {
                 // The next scan starts when a background call completes.
                 break;
             }
+
             let response = self.call(&outbox, item, now(), health).await?;
             let Some(response) = response else { continue };
             match self.handle_response(&outbox, item, now(), response, false, health) {
                 Ok(is_done) => round.received += usize::from(is_done),
                 Err(backoff) => round.failed = Some(backoff),
             }
+
             if round.received - stored_count >= batch_size {
                 self.store_progress(&outbox, health).await?;
                 stored_count = round.received;
             }
         }
+
         if round.received > stored_count {
             self.store_progress(&outbox, health).await?;
         }
@@ -439,8 +473,9 @@ impl PushDelivery {
         result.map_err(|failure| failure.message.into_owned())
     }
 
-    /// Returns whether an event may be sent now. It waits for a slow call about the same user, so
-    /// that an old account state can't overtake a newer one.
+    /// Returns whether an event may be sent now. An event is held back during its backoff, and
+    /// while a slow call about the same user is running, so that account states can't arrive out of
+    /// order.
     fn is_ready(&self, outbox: &Outbox, item: &PendingEvent, health: &ReceiverHealth) -> bool {
         let retries = &self.transmitter.retries;
         let waits = retries
@@ -451,8 +486,9 @@ impl PushDelivery {
             && health.slow.values().all(|(other, _)| *other != user)
     }
 
-    /// Whether the stream and its owner's permission are unchanged. A round of calls, and the wait
-    /// for a permit, may take many seconds.
+    /// Returns whether the stream is unchanged since `outbox` was read, and its owner still has
+    /// access. Each call checks this, because earlier calls and the wait for a permit may take many
+    /// seconds.
     fn is_current(&self, outbox: &Outbox) -> Result<bool, TablesError> {
         let Outbox { tenant, id, stored, .. } = outbox;
         self.transmitter.services.node.view(|rows, _| {
@@ -473,13 +509,15 @@ impl PushDelivery {
     ) -> Result<Option<Result<HttpResponse, String>>, String> {
         let Some(url) = outbox.stored.stream.delivery.url() else { return Ok(None) };
         let host_permits = self.limiter.host_permits(url);
-        // First the host's permit, then the general one: a call that waits for a slow host must not
-        // take a general permit from others.
+        // Acquire the host's permit before the global permit, so that a call that waits for a slow
+        // host doesn't hold up calls to other hosts.
         let host_permit = host_permits.acquire(health.is_failing()).await;
         let global_permit = self.limiter.global.acquire(health.is_failing()).await;
+
         if !self.is_current(outbox).map_err(|error| error.to_string())? {
             return Ok(None);
         }
+
         let token = outbox.token(item, now).map_err(|error| error.to_string())?;
         let message = match &outbox.stored.stream.delivery {
             Delivery::Logout { .. } => {
@@ -494,6 +532,7 @@ impl PushDelivery {
             }
             Delivery::Poll => return Ok(None),
         };
+
         let transmitter = Arc::clone(&self.transmitter);
         let url = url.to_owned();
         let mut call = Box::pin(async move { transmitter.http_client.post(&url, &message).await });
@@ -502,9 +541,12 @@ impl PushDelivery {
         if let Ok(response) = timeout(threshold, &mut call).await {
             return Ok(Some(response));
         }
+
+        // The call is slow. Move it to the background, or keep waiting if the limit is reached.
         let slow_permit = Arc::clone(&self.limiter.slow).try_acquire_owned();
         let Ok(slow_permit) = slow_permit else { return Ok(Some(call.await)) };
         drop((host_permit, global_permit));
+
         let event = item.position;
         health.slow.insert(event, (item.subject_key(), health.accepted_count));
         health.calls.spawn(async move {
@@ -515,8 +557,11 @@ impl PushDelivery {
         Ok(None)
     }
 
-    /// Handles a response. Returns `true` if the event is settled, and `false` if it will be
-    /// retried. `fails_alone` means that the receiver accepted other events during the call.
+    /// Handles a receiver's response to an event. Returns `true` if the event was accepted or
+    /// dropped for good, `false` if only this event is postponed, and an error if all events must
+    /// back off.
+    ///
+    /// `fails_alone` means that the receiver accepted other events during the call.
     fn handle_response(
         &self,
         outbox: &Outbox,
@@ -550,6 +595,8 @@ impl PushDelivery {
             }
             Err(reason) => (None, reason, None),
         };
+
+        // Decide whether the failure is specific to this event. If not, all events back off.
         let is_refused = status.is_some_and(|status| !is_unavailable(status));
         let is_repeated = health.failed.replace(item.position) == Some(item.position);
         let is_down = health.is_down() || outbox.is_full();
@@ -562,17 +609,23 @@ impl PushDelivery {
             });
             return Err(Backoff { reason: message, retry_after });
         }
+
+        // Postpone only this event, so that later events can be sent.
         health.failed = None;
         if !is_known {
             health.consecutive_failures += 1;
             health.failed_users.insert(item.subject_key());
         }
+
         let code = status.map_or("unavailable".to_owned(), |status| status.as_str().to_owned());
         let cause = RefusalCause { code, message, is_refused };
         if !record_refusal(&self.transmitter, outbox, item, now, &cause) {
+            // That was the last attempt. Treat the event as accepted, so that the progress moves
+            // past it.
             health.accepted.insert(item.position);
             return Ok(true);
         }
+
         let all_wait = health.is_down();
         retries.with_receiver(&name, |refused| refused.is_blocked = all_wait);
         if all_wait {
@@ -584,8 +637,8 @@ impl PushDelivery {
     }
 }
 
-/// Whether a receiver or its proxy was not available. Other errors may concern the event alone (RFC
-/// 8935 §4).
+/// Returns whether the status means that the receiver or its proxy can't accept any event now.
+/// Other error statuses may be specific to one event (RFC 8935 §4).
 fn is_unavailable(status: StatusCode) -> bool {
     let temporary = [
         StatusCode::REQUEST_TIMEOUT,
@@ -616,8 +669,10 @@ mod tests {
             health.failed_users.insert("alice".to_owned());
             assert!(!health.is_down());
         }
+
         health.failed_users.extend(["bob".to_owned(), "carol".to_owned()]);
         assert!(health.is_down() && health.is_failing());
+
         health.accept(EventPosition::last_in_command(Position(7)));
         assert!(!health.is_down() && !health.is_failing());
     }

@@ -28,9 +28,10 @@ use crate::jwt::claims::Claims;
 use crate::jwt::verify::Verification;
 use crate::signals::Transmitter;
 
-/// The permission table's entry for receivers.
+/// The method name under which the permission table lists receivers' requests.
 const METHOD: &str = "/ssf";
-/// The permission table's entry for an owner that only reads its stream.
+/// The method name in the permission table for read-only requests of a stream's owner, which need
+/// no role.
 const OWNER_METHOD: &str = "/ssf of a stream's owner";
 
 /// A request's credentials, and whether the request changes streams.
@@ -40,7 +41,7 @@ pub(super) struct Credentials {
     pub(super) changes_streams: bool,
 }
 
-/// The sender of a request, after its credentials were read.
+/// The caller of a Shared Signals request: an identity of the cluster, or an OAuth client.
 pub(super) struct ReceiverIdentity {
     pub(super) caller: Arc<Caller>,
     /// The client id, if the receiver is an OAuth client.
@@ -48,8 +49,8 @@ pub(super) struct ReceiverIdentity {
 }
 
 impl ReceiverIdentity {
-    /// Returns the owner name of the receiver's streams. It is empty without access control, when
-    /// every caller owns every stream.
+    /// Returns the name under which the receiver owns streams. Without access control the name is
+    /// empty, and every caller may use every stream.
     pub(super) fn owner(&self, services: &Services) -> Result<Arc<str>, Failure> {
         Ok(match &self.client {
             Some(client) => format!("{}{client}", Stream::CLIENT_OWNER_PREFIX).into(),
@@ -63,7 +64,8 @@ impl ReceiverIdentity {
 }
 
 impl Credentials {
-    /// Verifies the access token, if there is one.
+    /// Identifies the caller as an OAuth client if it sent an access token, and otherwise leaves it
+    /// unchanged. Audits and refuses an invalid token.
     pub(super) async fn identify(
         &self,
         transmitter: &Transmitter,
@@ -78,8 +80,8 @@ impl Credentials {
         Ok(client.unwrap_or(ReceiverIdentity { caller, client: None }))
     }
 
-    /// Admits the request. An owner needs no role to read its stream. Changes need a role, since
-    /// they could select other events.
+    /// Admits the request. An owner needs no role to read its stream. Changing a stream requires a
+    /// role, because the owner could otherwise subscribe to additional events.
     pub(super) async fn admit(
         &self,
         services: &Services,
@@ -101,24 +103,28 @@ impl Credentials {
             let action = action.audited_as(self.changes_streams.then_some("ChangeStream"));
             services.admission.admit_after_catch_up(caller, Some(tenant), action, deadline)
         };
+
         let owns_stream = || {
             let owner = receiver.owner(services)?;
             let streams =
                 read_state(&services.node, |rows, _| stream::list_for_tenant(rows, tenant))?;
             Ok::<_, Failure>(streams.iter().any(|(_, stored)| stored.stream.owner == owner))
         };
+
         caller.invalidate_identity();
         let checked = access.check(METHOD, caller, Some(tenant));
         if checked.is_err_and(|failure| failure.code == Code::PermissionDenied)
             && !self.changes_streams
             && owns_stream()?
         {
-            // This node may lag: the identity must still exist, and own a stream then.
+            // The check above may have used stale state. Admission catches up if necessary, so
+            // check the ownership again afterwards.
             let permit = admit(OWNER_METHOD).await?;
             if owns_stream()? {
                 return Ok(permit);
             }
         }
+
         admit(METHOD).await
     }
 }
@@ -136,6 +142,7 @@ async fn verify_access_token(
     if !is_signed || !transmitter.services.access.is_enabled() {
         return Ok(None);
     }
+
     let unauthenticated =
         |message: &'static str| unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, message);
     let verified = transmitter.token_keys.verify(tenant.as_str(), token.trim());
@@ -145,6 +152,7 @@ async fn verify_access_token(
         ));
     };
     let claims = Claims(claims);
+
     let node = &transmitter.services.node;
     let clock = cluster_time(node, deadline).await?;
     let access = claims.to_access_claims().map_err(|malformed| {
@@ -155,10 +163,13 @@ async fn verify_access_token(
     let Some(client) = client.filter(|_| claims.is_access_token(kind.as_deref())) else {
         return Err(unauthenticated("this is not an access token with a client_id"));
     };
+
     let is_current = claims.is_current_at(clock) && claims.was_issued_by(clock);
     if !is_current || !matches!(claims.seconds("exp"), Ok(Some(_))) {
         return Err(unauthenticated("the access token has expired, or is not valid yet"));
     }
+
+    // The token's audience must be the tenant's issuer or its endpoint URL.
     let stored = read_state(node, |rows, _| issuer::load(rows, tenant))?;
     let accepted_urls =
         stored.map(|stored| [stored.issuer.url, stored.issuer.endpoints]).unwrap_or_default();
@@ -171,11 +182,14 @@ async fn verify_access_token(
             "the access token is for another server: its aud must be the issuer",
         ));
     }
+
     let query = v1::CheckAccessRequest {
         tenant: tenant.to_string(),
         tokens: vec![access],
         consistency: None,
     };
+
+    // The token's scopes determine the caller's rights.
     let scopes = claims.text("scope").unwrap_or_default().split(' ');
     let rights = scopes.flat_map(|scope| match scope {
         "ssf.manage" => &[ClientRight::ReadStreams, ClientRight::ManageStreams][..],
@@ -185,12 +199,15 @@ async fn verify_access_token(
     let name = format!("{tenant}/{client}").into();
     let rights = rights.copied().collect();
     let caller = caller.for_oauth_endpoint(Some(AuthenticatedClient { name, rights }), false);
+
+    // Check that the token has not been revoked.
     let response =
         unary::execute_for_caller(&transmitter.dispatcher, &caller, deadline, query).await?;
     let verdict = response.answers.into_iter().next().and_then(|access| access.verdict);
     if !matches!(verdict, Some(v1::access::Verdict::Active(_))) {
         return Err(unauthenticated("the access token was revoked"));
     }
+
     caller.remote.mark_identified();
     Ok(Some(ReceiverIdentity { caller, client: Some(client) }))
 }

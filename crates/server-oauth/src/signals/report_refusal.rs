@@ -10,7 +10,7 @@ use tracing::warn;
 use super::Transmitter;
 use super::outbox::{Outbox, PendingEvent};
 
-/// The errors that receivers report by name (RFC 8935 §2.4).
+/// The standard error codes with which a receiver refuses an event (RFC 8935 §2.4).
 const CODES: [&str; 6] = [
     "invalid_request",
     "invalid_key",
@@ -22,10 +22,11 @@ const CODES: [&str; 6] = [
 
 /// Why an event was not accepted.
 pub(crate) struct RefusalCause {
-    /// An HTTP status, or one of [`CODES`].
+    /// An HTTP status, one of [`ERROR_CODES`], `other` or `unavailable`.
     pub(crate) code: String,
     /// The receiver's error message.
     pub(crate) message: String,
+    /// `true` if the receiver refused the event, `false` if the receiver was unavailable.
     pub(crate) is_refused: bool,
 }
 
@@ -40,8 +41,8 @@ impl RefusalCause {
     }
 }
 
-/// Postpones an event that a receiver did not accept, and reports that to operators. Returns
-/// whether it is sent again.
+/// Schedules a retry for an event that a receiver did not accept, and reports the failure to
+/// operators. Returns `false` if this was the last attempt, so that the event is dropped.
 pub(crate) fn record_refusal(
     transmitter: &Transmitter,
     outbox: &Outbox,
@@ -51,13 +52,18 @@ pub(crate) fn record_refusal(
 ) -> bool {
     let name = outbox.stream_key();
     let position = item.position;
-    // A full outbox drops no event while the receiver is merely unavailable.
+
+    // If the outbox is full, drop the event only after a real refusal, not because the receiver is
+    // unavailable.
     let is_last_attempt =
         outbox.is_last_attempt(item, now) && (cause.is_refused || !outbox.is_full());
-    // A receiver that polls and refuses everything would gather all events of a day here.
+
+    // Limit the refused events of a polling receiver. If it refuses everything, a whole day of
+    // events would otherwise accumulate in memory.
     let is_polled = outbox.stored.stream.delivery.url().is_none();
     let refused = transmitter.retries.with_receiver(&name, |refused| refused.count());
     let is_last_attempt = is_last_attempt || (is_polled && refused >= ACKNOWLEDGED_AHEAD_MAX);
+
     let is_new = transmitter.retries.with_receiver(&name, |refused| {
         let is_new = !refused.has(position);
         refused.is_polled = is_polled;
@@ -69,6 +75,7 @@ pub(crate) fn record_refusal(
         }
         is_new
     });
+
     let (tenant, stream, _) = &name;
     let jti = outbox.jti(position);
     let event = item.event();
@@ -79,6 +86,7 @@ pub(crate) fn record_refusal(
     );
     transmitter.services.metrics.signals.add("refused");
     transmitter.services.metrics.signals_refused.add(&cause.code);
+
     if is_new || is_last_attempt {
         let owner = Some(&outbox.stored.stream.owner).filter(|owner| !owner.is_empty());
         let actor = Actor { name: owner.cloned(), ..Actor::default() };
@@ -90,6 +98,7 @@ pub(crate) fn record_refusal(
         let event = AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
         transmitter.services.access.audit.record(&event);
     }
+
     !is_last_attempt
 }
 

@@ -1,9 +1,10 @@
-//! Events that receivers did not accept: when each is sent again, and why it failed.
+//! Tracks the events that receivers did not accept, with their retry times and failure reasons.
 //!
-//! This is only in memory, and a node knows only what it has sent itself. The leader calls
-//! receivers; polls and their errors reach any node. After a restart, or from another node, a
-//! receiver gets such an event again at once. Nodes report their receivers with problems to each
-//! other once a second, so any node can list them.
+//! The schedule is kept in memory only, and each node knows only about its own deliveries. Pushes
+//! come from the leader, whereas polls can reach any node. So after a restart, or at another node,
+//! a refused event is sent again without a backoff.
+//!
+//! Nodes exchange their receivers' problems once a second, so any node can list them.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -25,10 +26,11 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60 * 60);
 const UNAVAILABLE_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A delivery problem that lasts longer is reported in the cluster's health.
 const PROBLEM_REPORT_DELAY: Duration = Duration::from_secs(10);
-/// Receivers whose problems a node reports to the others.
+/// Maximum number of receivers in the problem report that a node sends to the other members.
 const REPORTED_RECEIVERS_MAX: usize = 32;
-/// Longest reason that is kept, in bytes.
+/// Maximum length of a recorded failure reason, in bytes.
 const REASON_BYTES_MAX: usize = 256;
+
 /// Identifies one version of a stream. A change gives the stream a new key, so all its refused
 /// events are retried immediately.
 pub(crate) type StreamKey = (TenantId, StreamId, u64);
@@ -45,7 +47,7 @@ pub(crate) struct RefusedEvents {
     pub(crate) is_blocked: bool,
     /// Whether the receiver polls, so that its acknowledgements may reach other nodes.
     pub(crate) is_polled: bool,
-    /// The last failure, and when the first one was.
+    /// The most recent failure, and the time at which this series of failures began.
     last_failure: Option<(DeliveryProblem, Instant)>,
 }
 
@@ -68,8 +70,8 @@ pub(crate) struct ReceiverProblem {
     problem: Option<DeliveryProblem>,
 }
 
-/// Data appended to a node's [`jeton_wire::pb::admin_v1::MemberReport`]. Callers of `GetStatus`
-/// don't get it: it names tenants' streams.
+/// The delivery problems that a node appends to its [`jeton_wire::pb::admin_v1::MemberReport`].
+/// `GetStatus` doesn't return them, because they reveal the names of tenants' streams.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Report {
     #[prost(message, repeated, tag = "100")]
@@ -95,7 +97,8 @@ impl RefusedEvents {
         self.events.values().map(|event| event.retry_at).min()
     }
 
-    /// Forgets an event: it was accepted, or is not sent again. Returns whether it was refused.
+    /// Removes an event from the schedule, after it was accepted or dropped. Returns whether a
+    /// retry was scheduled.
     pub(crate) fn forget(&mut self, position: EventPosition) -> bool {
         self.events.remove(&position).is_some()
     }
@@ -116,6 +119,7 @@ impl RefusedEvents {
         let new = PostponedEvent { attempts: 0, retry_at: Instant::now(), is_refused };
         let event = self.events.entry(position).or_insert(new);
         let backoff = INITIAL_BACKOFF.saturating_mul(4_u32.saturating_pow(event.attempts)).min(max);
+
         event.attempts += 1;
         event.retry_at = Instant::now() + backoff;
         event.is_refused = is_refused;
@@ -143,7 +147,8 @@ impl RefusedEvents {
 }
 
 impl Retries {
-    /// Runs `work` on a receiver's retry state.
+    /// Runs `work` on a receiver's retry state. Creates the state if needed, and removes it once no
+    /// problem remains.
     pub(crate) fn with_receiver<T>(
         &self,
         name: &StreamKey,
@@ -158,8 +163,8 @@ impl Retries {
         result
     }
 
-    /// Forgets receivers that this node no longer calls, and events that polling receivers have
-    /// acknowledged at other nodes.
+    /// Removes the retry state of push streams that are not in `push_streams`, and of events that
+    /// polling receivers have acknowledged at other nodes.
     pub(crate) fn prune(&self, push_streams: &[StreamKey], node: &Node) {
         let polled: Vec<StreamKey> = {
             let mut all = self.0.lock();
@@ -167,6 +172,7 @@ impl Retries {
             let polled = all.iter().filter(|(_, refused)| refused.is_polled);
             polled.map(|(name, _)| name.clone()).collect()
         };
+
         for name in polled {
             let (tenant, id, version) = &name;
             let Ok(stored) = node.view(|rows, _| stream::load(rows, tenant, id)) else { continue };
@@ -178,7 +184,7 @@ impl Retries {
         }
     }
 
-    /// Returns the problems that this node reports to the others.
+    /// Returns the delivery problems that this node reports to the other members.
     pub(crate) fn report(&self) -> Report {
         let all = self.0.lock();
         let receivers = all.iter().filter_map(|((tenant, stream, _), refused)| {
@@ -200,6 +206,7 @@ impl Retries {
         let mut lasting: Vec<_> = lasting.collect();
         lasting.sort_unstable_by_key(|(name, _)| *name);
         let ((tenant, stream, _), problem) = lasting.first()?;
+
         let summary = match (problem.all_wait, problem.refused) {
             (true, _) => "gets no events".to_owned(),
             (false, 1) => "refuses an event".to_owned(),
@@ -225,7 +232,7 @@ pub(crate) fn delivery_problem(
     stream: &StreamId,
 ) -> Option<DeliveryProblem> {
     let reports = status.members.iter().filter_map(|member| {
-        // An older release sends none.
+        // Members that run an older release don't report delivery problems.
         Report::decode(member.health.report.clone()).ok()
     });
     let is_this_stream = |entry: &ReceiverProblem| {
@@ -267,6 +274,7 @@ mod tests {
             let tenant = TenantId::new("acme").expect("a name");
             (tenant, StreamId::new(stream).expect("a name"), 1)
         };
+
         for stream in ["siem", "mail"] {
             retries.with_receiver(&name(stream), |refused| {
                 refused.last_failure = Some((DeliveryProblem::default(), Instant::now()));
@@ -274,14 +282,17 @@ mod tests {
             });
         }
         assert_eq!(retries.trouble(), None);
+
         tokio::time::advance(PROBLEM_REPORT_DELAY + Duration::from_millis(1)).await;
-        let trouble = retries.trouble().expect("a trouble");
+        let trouble = retries.trouble().expect("the problem is reported after the delay");
         assert_eq!(
             trouble.description,
             "the receiver mail of the tenant acme refuses an event, and 1 others have problems, \
              too"
         );
         assert_eq!(retries.report().receivers.len(), 2);
+
+        // The problem disappears once the events are no longer pending.
         for stream in ["siem", "mail"] {
             assert!(retries.with_receiver(&name(stream), |refused| refused.forget(position)));
         }

@@ -1,8 +1,8 @@
-//! Token Status Lists (draft-ietf-oauth-status-list-20): one bit for each access token with an
-//! index in a list, set if `CheckAccess` denies the token.
+//! Builds Token Status Lists (draft-ietf-oauth-status-list-20). A list has one bit for each access
+//! token that was given an index in it. The bit is set if `CheckAccess` denies the token.
 //!
-//! A list is made on request, at most ten times a second, and after a read barrier. So it is never
-//! older than its `iat`.
+//! A list is built on request, at most ten times a second. Each build follows a read barrier, so
+//! the list includes every revocation before its `iat`.
 
 use std::collections::HashMap;
 use std::io::Write as _;
@@ -32,7 +32,7 @@ use crate::jwt::sign;
 
 /// Minimum interval between two builds of a list.
 const REBUILD_INTERVAL: Duration = Duration::from_millis(100);
-/// Tokens checked per scan. A scan blocks the applying of commands.
+/// Tokens checked per scan. The number is low because the node can't apply commands during a scan.
 const TOKENS_PER_SCAN: usize = 64;
 /// Maximum cached lists. The least recently requested list is evicted first.
 const LISTS_MAX: usize = 256;
@@ -45,15 +45,17 @@ const LIFETIME_TTLS: u64 = 5;
 pub(crate) struct StatusLists {
     /// Each list with the time of its last request.
     lists: Mutex<HashMap<(TenantId, u64), (Slot, Instant)>>,
-    /// Lists whose tokens are all unknown are built one at a time, and are not cached.
+    /// Allows one build at a time of a lost list, that is, a list none of whose tokens the cluster
+    /// knows any more. Lost lists are not cached.
     lost_list_permit: Semaphore,
     /// How long a client may keep a list, in seconds.
     ttl_s: u64,
 }
 
+/// The cache entry of one list. Its lock is held while the list is built.
 type Slot = Arc<tokio::sync::Mutex<Option<CachedList>>>;
 
-/// The last version of a list.
+/// The most recent build of a list.
 struct CachedList {
     built_at: Instant,
     list: StatusList,
@@ -71,7 +73,7 @@ struct SignedList {
     issuer: Issuer,
 }
 
-/// A list and its caching time.
+/// A signed status list, ready to be sent as an HTTP response.
 pub(crate) struct StatusListResponse {
     pub(crate) token: Bytes,
     /// The token, compressed for transport (§8.1).
@@ -97,11 +99,13 @@ impl StatusLists {
         number: u64,
         deadline: Instant,
     ) -> Result<Option<StatusListResponse>, Failure> {
-        // Lists that don't exist must take no memory.
+        // Check that the list exists first, so that requests for arbitrary numbers can't fill the
+        // cache.
         let indexes = read_state(&services.node, |rows, _| tracked::load_slots(rows, tenant))?;
         if !indexes.has_list(number) {
             return Ok(None);
         }
+
         let mut permit = None;
         let slot = if indexes.has_lost(number) {
             permit = self.lost_list_permit.acquire().await.ok();
@@ -109,11 +113,12 @@ impl StatusLists {
         } else {
             self.slot(tenant, number)
         };
+
         let ttl_s = self.ttl_s;
         let services = Arc::clone(services);
         let tenant = tenant.clone();
-        // Build in a separate task that survives cancellation: other callers may wait for the same
-        // list, and its checks are reused.
+        // Build in a separate task, which continues if this request is cancelled. Other callers may
+        // be waiting for the same list, and the next build reuses the checks of this one.
         let build = tokio::spawn(async move {
             // Callers that arrive meanwhile wait here, and get the same list.
             let mut cached = slot.lock().await;
@@ -121,6 +126,7 @@ impl StatusLists {
             if let Some(cached) = cached.as_ref().filter(is_fresh) {
                 return Ok(Some(cached.signed.clone()));
             }
+
             let built_at = Instant::now();
             let now = catch_up(&services.node, deadline).await?;
             let before = cached.take().map(|cached| (cached.list, cached.signed));
@@ -130,9 +136,11 @@ impl StatusLists {
             let Some((list, signed)) = services.threads.run(&tenant, build).await?? else {
                 return Ok(None);
             };
+
             *cached = Some(CachedList { built_at, list, signed: signed.clone() });
             Ok::<_, Failure>(Some(signed))
         });
+
         let signed = build.await.map_err(|error| not_created(&error))??;
         drop(permit);
         let max_age_s = cache_ttl_s(ttl_s);
@@ -143,11 +151,14 @@ impl StatusLists {
         }))
     }
 
+    /// Returns a list's cache slot, creating it if needed. Also evicts expired and excess lists.
     fn slot(&self, tenant: &TenantId, number: u64) -> Slot {
         let mut lists = self.lists.lock();
         let now = Instant::now();
         let key = (tenant.clone(), number);
+
         let retention = Duration::from_secs(self.ttl_s) * EVICT_AFTER_TTLS;
+        // A slot with a second reference is in use, and is never evicted.
         lists.retain(|_, (slot, requested_at)| {
             Arc::strong_count(slot) > 1 || *requested_at + retention > now
         });
@@ -157,13 +168,15 @@ impl StatusLists {
                 idle.min_by_key(|(_, (_, requested_at))| *requested_at).map(|(key, _)| key.clone());
             oldest.map(|key| lists.remove(&key));
         }
+
         let (slot, requested_at) = lists.entry(key).or_insert_with(|| (Slot::default(), now));
         *requested_at = now;
         Arc::clone(slot)
     }
 }
 
-/// Returns the share of a list's TTL that HTTP caches may use. The remainder is for their clients.
+/// Returns how long HTTP caches may keep a list: a third of its TTL. Clients may keep it for the
+/// remaining two thirds.
 fn cache_ttl_s(ttl_s: u64) -> u64 {
     ttl_s / 3
 }
@@ -180,11 +193,14 @@ fn build_list(
         Ok((issuer::load(rows, tenant)?, tracked::load_slots(rows, tenant)?))
     })?;
     let Some(stored) = stored else { return Ok(None) };
+
     let (list, signed) = before.unzip();
     let mut list = list.unwrap_or_else(|| StatusList::new(number));
+    // Update the bits in short steps, until the list is complete.
     while !read_state(node, |rows, meta| list.update_step(rows, meta, tenant, TOKENS_PER_SCAN))? {}
-    // An unchanged list is signed anew only after half of its TTL. So clients that have it need not
-    // fetch it again.
+
+    // Reuse the signed token of an unchanged list for half of its TTL (500 ms per second of TTL).
+    // Its ETag then stays the same, and clients need not download it again.
     let is_same = |signed: &SignedList| {
         let inputs = (signed.changes, &signed.issuer);
         inputs == (list.changes(), &stored.issuer) && now.since(signed.issued_at).0 < ttl_s * 500
@@ -192,6 +208,7 @@ fn build_list(
     if let Some(signed) = signed.filter(is_same) {
         return Ok(Some((list, signed)));
     }
+
     let seconds = now.0 / 1_000;
     let claims = json!({
         "sub": indexes.uri(tenant, number, &stored.issuer.endpoints),
@@ -202,6 +219,7 @@ fn build_list(
     });
     let token = sign::sign(&stored.issuer, now, "statuslist+jwt", &claims);
     let token: Bytes = token.map_err(|error| not_created(&error))?.into();
+
     let mut gzipped = GzEncoder::new(Vec::new(), Compression::fast());
     // Writing to memory can't fail.
     let _ = gzipped.write_all(&token);

@@ -1,4 +1,5 @@
-//! The messages that wait for one connection. Many mailboxes share one copy of a message.
+//! A mailbox queues the Pub/Sub messages for one connection. Mailboxes share a single copy of each
+//! message.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ const RETAINED_CAPACITY: usize = 16;
 #[derive(Default)]
 pub(super) struct Backlog(Arc<AtomicUsize>);
 
-/// Bytes that count in a backlog until this is dropped.
+/// A guard for bytes that were added to a [`Backlog`]. Dropping it subtracts them again.
 pub(super) struct BacklogShare(Arc<AtomicUsize>, usize);
 
 impl Backlog {
@@ -42,8 +43,9 @@ impl Drop for BacklogShare {
 /// A message on its way to subscribers.
 pub(crate) struct QueuedMessage {
     pub(crate) content: ChannelMessage,
+    /// The message's sequence number on this node.
     pub(super) number: u64,
-    /// Whether it is a keyspace event.
+    /// Whether the message is a keyspace event, as opposed to a published message.
     pub(super) is_event: bool,
     share: BacklogShare,
 }
@@ -55,10 +57,12 @@ impl QueuedMessage {
         is_event: bool,
         node_backlog: &Backlog,
     ) -> Self {
-        // Copy the slices, which on the leader would pin the whole request buffer.
+        // Copy the channel and text. On the leader they are slices of the request buffer, and would
+        // keep all of it in memory.
         for part in [&mut content.channel, &mut content.text] {
             *part = Bytes::copy_from_slice(part);
         }
+
         let share =
             node_backlog.add(size_of::<Self>() + content.channel.len() + content.text.len());
         Self { content, number, is_event, share }
@@ -76,7 +80,7 @@ pub(crate) struct Delivery {
     _shares: [BacklogShare; 2],
 }
 
-/// The messages that wait for one connection.
+/// The queue of messages that have yet to be sent to one connection.
 pub(crate) struct Mailbox {
     pub(crate) tenant: TenantId,
     pub(super) number: u64,
@@ -106,6 +110,7 @@ impl Mailbox {
         if self.backlog.bytes() > SUBSCRIBER_BYTES_MAX {
             self.close("it reads too slowly (SUBSCRIBER_BYTES_MAX)");
         }
+
         if let Ok(queue) = &mut *self.queue.lock() {
             let _shares =
                 [self.backlog.add(message.bytes()), node_backlog.add(size_of::<Delivery>())];

@@ -10,12 +10,14 @@ use jeton_core::redis::pattern;
 
 use super::mailbox::{Backlog, Mailbox, QueuedMessage};
 
-/// Different patterns of one tenant on one node. Each message is compared with all of them.
+/// Maximum distinct patterns per tenant and node. The limit exists because each message is matched
+/// against every pattern.
 const PATTERNS_MAX: usize = 1_000;
 const PATTERN_BYTES_MAX: usize = 1_024;
-/// The minimum budget of each pattern for one message.
+/// The minimum work budget for matching one pattern against one message.
 const PATTERN_WORK: Work = Work::pattern(3 * PATTERN_BYTES_MAX);
-/// The pattern budget with which `PUBLISH` counts receivers. Delivery has a larger budget.
+/// The work budget for pattern matching when `PUBLISH` counts the receivers for its reply. The
+/// delivery itself has a larger budget.
 const COUNTING_WORK: Work = Work::ORDINARY;
 
 /// The kind of topic that a subscription refers to.
@@ -40,7 +42,8 @@ impl TopicKind {
     }
 }
 
-/// Mailboxes by connection id, each with the number of the last message before its subscription.
+/// The subscribers of one topic, by connection id. Each has its mailbox, and the sequence number of
+/// the last message before it subscribed. It receives only later messages.
 type Listeners = BTreeMap<u64, (Arc<Mailbox>, u64)>;
 
 /// The subscriptions of one tenant, by their kind and name.
@@ -92,6 +95,7 @@ impl Subscriptions {
         }
     }
 
+    /// Returns the patterns to match `message` against. Sharded messages never match patterns.
     fn patterns(&self, message: &ChannelMessage) -> impl Iterator<Item = (&Bytes, &Listeners)> {
         self.0[TopicKind::Pattern as usize].iter().take_while(|_| !message.is_sharded)
     }
@@ -113,17 +117,21 @@ impl Subscriptions {
             earlier.for_each(|(mailbox, _)| mailbox.push(message, pattern, node));
             work += Work::built(listeners.len());
         };
+
         if let Some(listeners) =
             self.0[TopicKind::from_message(content) as usize].get(&content.channel)
         {
             send(listeners, None);
         }
+
         let mut remaining = self.names(TopicKind::Pattern).len() as u64;
         let mut spent = Work::NONE;
         for (pattern, listeners) in self.patterns(content) {
-            // Each pattern gets its part, so a costly one can't take the others' budget.
+            // Each pattern gets an equal share of the remaining budget, so that an expensive
+            // pattern can't starve the other patterns.
             let budget = Budget::new(Work((Work::STEP - spent).0 / remaining).max(PATTERN_WORK));
-            // Events are always on here, and a subscriber of `*` would not expect them.
+            // Send keyspace events only to patterns that ask for them explicitly. Unlike in Redis,
+            // they are always enabled, and a subscriber of `*` would not expect them.
             let is_wanted = !message.is_event || pattern.starts_with(b"__key");
             if is_wanted && matches(pattern, &content.channel, &budget) {
                 send(listeners, Some(pattern));
@@ -132,9 +140,11 @@ impl Subscriptions {
                     .values()
                     .for_each(|listener| listener.0.close("its pattern takes too much work"));
             }
+
             remaining -= 1;
             spent += budget.spent();
         }
+
         work + spent
     }
 }

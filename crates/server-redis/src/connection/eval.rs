@@ -35,29 +35,35 @@ fn digest_argument(name: &str, args: &[Bytes]) -> Option<String> {
 }
 
 impl Session {
-    /// Returns whether another script may join this batch. Batching only pays off when each entry
-    /// takes a long round trip.
+    /// Returns whether another pipelined script may join the batch in `commands`. Scripts are
+    /// batched only if this node has a long round trip for each log entry, and the connection has
+    /// no transaction or guards.
     pub(super) fn can_extend_batch(&self, commands: &[Vec<Bytes>]) -> bool {
         let is_plain = self.queue.is_none() && self.watched.absent_key_guards(self.db).is_empty();
         let is_far = self.server.services.get().is_some_and(|services| services.node.is_far());
         is_far && is_plain && is_eval(&commands[0]) && commands.len() < BATCH_SCRIPTS_MAX
     }
 
-    /// Runs the first scripts of a pipeline as one entry, and returns their replies. Returns `None`
-    /// if the first script must run alone, which also reports its error.
+    /// Runs the leading scripts of a pipeline in one log entry, and returns their replies. Returns
+    /// `None` if the caller must run the first script separately, which also reports any error with
+    /// it.
     pub(super) async fn run_script_batch(
         &mut self,
         commands: &[Vec<Bytes>],
     ) -> Option<Vec<RedisAnswer>> {
+        // If a previous batch left admitted scripts behind, run only those.
         let mut permits = std::mem::take(&mut self.admitted);
         let commands = match permits.len() {
             0 if commands.len() < 2 => return None,
             0 => commands,
             admitted => commands.get(..admitted)?,
         };
+
         check_not_stalled(&self.server.services().ok()?.node, self.received).ok()?;
         let started = Instant::now();
         let tenant = self.authorize().await.ok()?;
+
+        // Prepare a job for each script, up to the first that is invalid or exceeds a limit.
         let mut memory = self.server.pinned.claim(Some(&tenant));
         let mut jobs = Vec::new();
         for (index, words) in commands.iter().enumerate() {
@@ -71,6 +77,7 @@ impl Session {
             if memory.add(script.text.len() + argument_bytes(&words[2..])).is_err() {
                 break;
             }
+
             if index == permits.len() {
                 permits.extend(self.admit(&tenant, LimitPolicy::Always, false).ok());
             }
@@ -78,11 +85,13 @@ impl Session {
             let items = vec![Item::Script(script)];
             jobs.push(Job::new(items, Vec::new(), self.disconnect.clone(), permit));
         }
+
         let results =
             self.server.scripts.run(self.server.services().ok()?, &tenant, self.db, jobs).await;
         if !results.is_empty() {
             self.admitted = permits.split_off(results.len());
         }
+
         let to_reply = |(result, words): (GuardedResult, &Vec<Bytes>)| match result {
             Ok(replies) => {
                 self.record_command(command_table::metric_label(&lower(&words[0])), started);
@@ -93,6 +102,7 @@ impl Session {
         (!results.is_empty()).then(|| results.into_iter().zip(commands).map(to_reply).collect())
     }
 
+    /// Runs a single script, or queues it if a transaction is open.
     pub(crate) async fn eval(
         &mut self,
         tenant: &TenantId,
@@ -105,19 +115,23 @@ impl Session {
             None => Ok(None),
         };
         let script = source.map(|source| self.parse_script(tenant, name, args, source));
+
         if let Some(queue) = &mut self.queue {
             return match script {
                 Ok(Ok(script)) => Ok(queue.script(script, args)),
-                // As in Redis, the rest of the transaction runs.
+                // As in Redis, this error becomes the script's reply, and doesn't abort the
+                // transaction.
                 Ok(Err(error)) => Ok(queue.push_reply(error.into())),
                 Err(error) => Ok(queue.refuse(error)),
             };
         }
+
         let script = script??;
         let mut memory = self.server.pinned.claim(Some(tenant));
         memory
             .add(script.text.len() + argument_bytes(&script.keys) + argument_bytes(&script.args))?;
         let permit = self.admit_operation(tenant, false).await?;
+
         let replies = loop {
             let items = vec![Item::Script(script.clone())];
             match self
@@ -125,6 +139,8 @@ impl Session {
                 .await?
             {
                 Some(replies) => break replies,
+                // A watched key has changed. Record that, and run the script again without the
+                // guards.
                 None => self.watched.is_changed = true,
             }
         };
@@ -150,6 +166,7 @@ impl Session {
         let (keys, args) = rest.split_at_checked(count).ok_or_else(|| {
             RedisError::new("ERR Number of keys can't be greater than number of args")
         })?;
+
         let cache = &self.server.scripts.cache;
         let (digest, text) = if let Some(digest) = digest_argument(name, std::slice::from_ref(text))
         {
@@ -160,6 +177,7 @@ impl Session {
             let text = cache.lock().put(tenant, &digest, text);
             (digest, text)
         };
+
         let (text, read_only) = shebang::parse(&text)?;
         let read_only = read_only || name.ends_with("_ro");
         Ok(Script {
@@ -171,7 +189,8 @@ impl Session {
         })
     }
 
-    /// Runs a script or a transaction when its first key is free. `None`: a guard failed.
+    /// Runs a script or a transaction, after earlier jobs on the same first key. Returns `Ok(None)`
+    /// if one of the `guards` failed.
     pub(crate) async fn run_scripts(
         &self,
         permit: &Permit,

@@ -31,6 +31,7 @@ impl Session {
         name: &str,
         args: &[Bytes],
     ) -> Option<CommandResult> {
+        // Inside `MULTI`, only a few non-key commands are allowed.
         if let Some(queue) = &mut self.queue {
             match (name, args) {
                 ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
@@ -48,6 +49,7 @@ impl Session {
                 _ => return Some(Err(self.refuse_in_transaction(name, args))),
             }
         }
+
         Some(match (name, args) {
             ("hello", _) => self.hello(args).await,
             ("auth", [password]) => self.log_in(b"", password).await.map(|_| RedisAnswer::Ok),
@@ -76,8 +78,9 @@ impl Session {
                     Ok(RedisAnswer::Ok)
                 }
                 Err(error) => {
-                    // Close the connection, so that pipelined commands don't run outside the
-                    // transaction. Without a login they can't run anyway.
+                    // Close the connection, so that the pipelined commands after `MULTI` don't run
+                    // outside a transaction. After `NOAUTH` this is unnecessary, because they will
+                    // be refused, too.
                     self.should_close = !error.to_string().starts_with("NOAUTH");
                     Err(error)
                 }
@@ -112,6 +115,7 @@ impl Session {
         error
     }
 
+    /// Handles `HELLO`, which selects the protocol version, and may log in and name the client.
     async fn hello(&mut self, args: &[Bytes]) -> CommandResult {
         let mut rest = args.iter();
         let version = match rest.next().map(|version| &version[..]) {
@@ -120,6 +124,7 @@ impl Session {
             Some(b"3") => Version::Three,
             Some(_) => return Err(RedisError::new("NOPROTO unsupported protocol version")),
         };
+
         while let Some(option) = rest.next() {
             match &*lower(option) {
                 "auth" => {
@@ -132,7 +137,8 @@ impl Session {
                 _ => return Err(RedisError::Syntax),
             }
         }
-        // Without a login, clients must learn that they need one.
+
+        // Fail with `NOAUTH` if a login is required, so that the client knows to send credentials.
         self.authorize().await?;
         self.version = version;
         Ok(map([
@@ -146,7 +152,7 @@ impl Session {
         ]))
     }
 
-    /// `TIME`: the cluster's clock.
+    /// Handles `TIME`, using the cluster's clock instead of this node's.
     pub(crate) async fn time(&self) -> CommandResult {
         let now = self.server.serving()?.node.time(Instant::now() + COMMAND_TIMEOUT).await;
         let now = now.map_err(|error| RedisError::new(&format!("ERR {error}")))?;
@@ -175,7 +181,7 @@ impl Session {
                 RedisAnswer::List(vec![]),
             ])),
             ("lastsave", []) => {
-                // Every acknowledged write is on disk.
+                // Report the current time, because every acknowledged write is already on disk.
                 let now = self.server.serving()?.node.view(|_, meta| Ok(meta.clock));
                 let now = now.map_err(|error| RedisError::new(&format!("ERR {error}")))?.0;
                 Ok(RedisAnswer::Int((now / 1_000) as i64))
@@ -201,6 +207,7 @@ impl Session {
             );
             return Err(RedisError::over_limit("CLIENT_NAME_BYTES_MAX", &message));
         }
+
         self.name = Bytes::copy_from_slice(name);
         Ok(())
     }
@@ -222,7 +229,8 @@ impl Session {
                 RedisAnswer::Ok
             }
             ("no-evict" | "no-touch", [_]) => RedisAnswer::Ok,
-            // No such message ever comes: a node that stops closes its connections.
+            // Accept the option, although Jeton never sends maintenance notifications. A stopping
+            // node just closes its connections.
             ("maint_notifications", _) => RedisAnswer::Ok,
             ("info" | "list", _) => {
                 let address =
@@ -245,7 +253,7 @@ impl Session {
     }
 }
 
-/// `COMMAND`, from which some clients learn where keys are.
+/// Handles `COMMAND`. Some clients use it to learn which arguments of each command are keys.
 fn commands(args: &[Bytes]) -> RedisAnswer {
     let line = |(name, arity, flag, keys): &(&str, i64, &str, [i64; 3])| {
         let name = text(*name);
@@ -254,11 +262,13 @@ fn commands(args: &[Bytes]) -> RedisAnswer {
         let [first, last, step] = keys.map(RedisAnswer::Int);
         RedisAnswer::List(vec![name, arity, flags, first, last, step])
     };
+
     let flag = |command: &RedisCommandSpec| if command.writes { "write" } else { "readonly" };
     let key_commands = RedisCommandSpec::all()
         .map(|command| (command.name, command.arity, flag(command), command.keys));
     let others = SERVER_COMMANDS.map(|(name, arity, flag)| (name, arity, flag, [0; 3]));
     let all: Vec<_> = key_commands.chain(others).collect();
+
     let subcommand = args.first().map(|subcommand| lower(subcommand));
     match (subcommand.as_deref(), args) {
         (None, _) | (Some("info"), [_]) => RedisAnswer::List(all.iter().map(line).collect()),

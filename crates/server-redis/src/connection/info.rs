@@ -33,11 +33,12 @@ const SETTINGS: [(&str, &str); 7] = [
 ];
 const SECTIONS: [&str; 8] =
     ["Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "Cluster", "Keyspace"];
-/// The work for counting the keys of a database: about 1,000 small ones. More are estimated.
+/// The work budget for counting one database's keys, enough for about 1,000 small keys. The count
+/// of a larger database is extrapolated from that sample.
 const SAMPLE_WORK: Work = Work::rows(1_500);
 const SAMPLE_ROWS: usize = 16;
-/// How long a plain `INFO` caches a costly key count. All connections of an app may request it at
-/// once.
+/// How long `INFO` without arguments reuses a key count that was expensive to compute. All
+/// connections of an app may send `INFO` at once.
 const KEY_COUNT_TTL: Duration = Duration::from_secs(5);
 
 /// Handles `CONFIG`.
@@ -68,12 +69,14 @@ pub(super) fn config(subcommand: &str, args: &[Bytes]) -> CommandResult {
 }
 
 impl Session {
-    /// `INFO`. It needs no leader, because libraries send it when they connect.
+    /// Handles `INFO`. It works without a leader, because client libraries send it when they
+    /// connect.
     pub(super) async fn info(&self, tenant: &TenantId, requested: &[Bytes]) -> CommandResult {
         let has = |name: &str| {
             requested.iter().any(|section| section.eq_ignore_ascii_case(name.as_bytes()))
         };
         let all = requested.is_empty() || ["all", "default", "everything"].into_iter().any(has);
+
         let mut sections = Vec::new();
         for name in SECTIONS.into_iter().filter(|name| all || has(name)) {
             let fields = match name {
@@ -83,6 +86,7 @@ impl Session {
             };
             sections.push(format!("# {name}\n{fields}"));
         }
+
         Ok(text(sections.join("\n").replace('\n', "\r\n")))
     }
 
@@ -94,6 +98,7 @@ impl Session {
                 .for_tenant(tenant)
                 .map_or(0, |channels| channels.subscriptions.lock().names(kind).len())
         };
+
         Ok(match section {
             "Server" => format!(
                 "redis_version:{REDIS_VERSION}\nredis_mode:standalone\narch_bits:64\n\
@@ -145,6 +150,7 @@ impl Session {
                     keys += page.keys.len();
                     expiring += page.expiring;
                     cursor = page.next;
+
                     let spent = rows.budget().map_or(Work::NONE, Budget::spent);
                     if cursor == 0 || spent > SAMPLE_WORK {
                         work += spent;
@@ -154,11 +160,15 @@ impl Session {
                     }
                 }
             });
+
             if let [keys @ (1..), expiring] = counted.await? {
-                // Exporters need the last field. Redis reports 0 while it doesn't know it, too.
+                // Metrics exporters require `avg_ttl`. Redis also reports 0 if it doesn't know the
+                // value.
                 let _ = writeln!(fields, "db{db}:keys={keys},expires={expiring},avg_ttl=0");
             }
         }
+
+        // Cache the result only if it was expensive to compute.
         if work > SAMPLE_WORK {
             self.server.keyspaces.lock().insert(tenant.clone(), (Instant::now(), fields.clone()))
         } else {

@@ -25,13 +25,15 @@ use crate::proposal::{
 
 /// Maximum commands per group.
 const GROUP_COMMANDS_MAX: usize = 1_000;
-/// Maximum argument bytes per group. One more command of the largest size still fits into an entry.
+/// A group runs once its arguments reach this many bytes. The limit is low enough that a final
+/// command of the maximum size still fits into the log entry.
 const GROUP_BYTES_MAX: usize = 32 * 1024;
 
 /// Consecutive pipelined requests that run together.
 #[derive(Default)]
 pub(crate) struct CommandGroup {
-    /// One slot per request, in order. `None` is filled by the reply of the next step.
+    /// One slot per request, in order. `Some` holds a reply that is already known. Each `None`
+    /// stands for the reply of one command in `steps`.
     replies: Vec<Option<RedisAnswer>>,
     steps: Vec<RedisCommand>,
     specs: Vec<&'static RedisCommandSpec>,
@@ -39,16 +41,17 @@ pub(crate) struct CommandGroup {
     bytes: usize,
     /// The result of checking the client's login, which is done once for a group.
     tenant: Option<Result<TenantId, RedisError>>,
-    /// One for each step. They count as in flight until the group is dropped.
+    /// One permit per step. The steps count as in flight until their permits are dropped.
     permits: Vec<Permit>,
     /// The earliest time at which rate-limit refusals may be sent.
     delay_until: Option<Instant>,
-    /// The keys under `names=unique` that its steps may log out.
+    /// The session keys that the group's steps may log out. Only keys under a `redis_subjects` rule
+    /// with `names=unique` are included.
     sessions: BTreeSet<Bytes>,
 }
 
 impl CommandGroup {
-    /// Adds a request whose reply is known.
+    /// Adds the reply to a request that needs no execution, such as a syntax error.
     pub(crate) fn push_reply(&mut self, reply: impl Into<RedisAnswer>) {
         self.replies.push(Some(reply.into()));
     }
@@ -77,10 +80,14 @@ impl Session {
                 return Ok(());
             }
         };
-        // A flush is an entry of its own, so that its line in the audit log has its outcome.
+
+        // `FLUSHDB` and `FLUSHALL` get a log entry of their own, so that the audit log records
+        // their individual outcome.
         let flushes = step.flushes();
-        // Owners follow from the values at the end of an entry. An app's requests share one
-        // connection, so a late save in the entry of its logout would hide that logout.
+
+        // Start a new group before saving a session that this group has already written. Owners are
+        // derived from the values at the end of a log entry, so a save in the same entry would hide
+        // a logout. This can happen because an app's concurrent requests share one connection.
         let may_close = |name: &&Bytes| spec.writes && self.server.subjects.may_close(name);
         let sessions: Vec<Bytes> = spec.names(words).filter(may_close).cloned().collect();
         let may_save = !matches!(
@@ -91,6 +98,7 @@ impl Session {
             self.run_group(group, out).await?;
         }
         group.sessions.extend(sessions);
+
         let tenant = match &mut group.tenant {
             Some(tenant) => tenant,
             unchecked => unchecked.insert(self.authorize().await),
@@ -101,6 +109,7 @@ impl Session {
             Ok(tenant) => self.admit(tenant, counting, flushes),
             Err(error) => Err((error.clone(), None)),
         };
+
         match admitted {
             Ok(permit) => {
                 group.writes |= spec.writes;
@@ -115,16 +124,18 @@ impl Session {
                 group.push_reply(error);
             }
         }
+
         if flushes || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
     }
 
-    /// Checks the command against the cluster's level, so that it fails alone and not with its
-    /// pipeline.
+    /// Fails if the cluster's level doesn't support the command yet. Checking each command here
+    /// keeps it from failing its whole group.
     fn within_level(&self, step: RedisCommand) -> Result<RedisCommand, RedisError> {
         check_level(&self.server.services()?.node, &step).map(|()| step)
     }
 
-    /// Admits a command of an authorized client. A refusal may carry the earliest time to send it.
+    /// Admits a command of an authorized client. A rate-limit error comes with the time until which
+    /// its reply must be delayed.
     pub(super) fn admit(
         &self,
         tenant: &TenantId,
@@ -152,6 +163,8 @@ impl Session {
         self.admit_or_delay(tenant, LimitPolicy::Always, flushes).await
     }
 
+    /// Admits a command. If it is rate limited, waits for the required delay before returning the
+    /// error.
     pub(super) async fn admit_or_delay(
         &self,
         tenant: &TenantId,
@@ -180,6 +193,8 @@ impl Session {
         if let Some(not_before) = delay_until {
             sleep_until(not_before).await;
         }
+
+        // The replies may exceed the size limit of one run, so repeat until all steps have run.
         let mut replies = replies.into_iter().peekable();
         while let (Some(Ok(tenant)), Some(permit), false) =
             (&tenant, permits.first(), steps.is_empty())
@@ -187,16 +202,20 @@ impl Session {
             let mut results = self.run_steps(permit, tenant, &steps, writes).await;
             let first = specs[specs.len() - steps.len()];
             if writes && !first.writes && results.as_ref().is_ok_and(Vec::is_empty) {
-                // A read allows a larger reply than an entry.
+                // The first step only reads, and its reply is too large for a log entry. Run it
+                // alone as a read, which allows larger replies.
                 results = self.run_steps(permit, tenant, &steps[..1], false).await;
             }
+
             let results = match results {
-                // Not even the first reply fits.
+                // Even the first reply alone exceeds the size limit.
                 Ok(results) if results.is_empty() => vec![RedisError::TooMuch.into()],
                 Ok(results) => results,
                 Err(error) => vec![RedisAnswer::Error(error); steps.len()],
             };
             steps.drain(..results.len());
+
+            // Interleave the results with the replies that were already known, in request order.
             for reply in results {
                 while let Some(ready) = replies.next_if(Option::is_some).flatten() {
                     self.reply(out, ready).await?;
@@ -209,9 +228,11 @@ impl Session {
                 out.send().await?;
             }
         }
+
         for ready in replies.flatten() {
             self.reply(out, ready).await?;
         }
+
         drop(permits);
         specs.into_iter().for_each(|spec| self.record_command(spec.name, started));
         Ok(())
@@ -233,7 +254,8 @@ impl Session {
         out.write_reply(self.version, reply).await
     }
 
-    /// Runs the leading commands, as far as their replies fit the size limit.
+    /// Runs `steps` in order until their replies reach the size limit. Returns one reply for each
+    /// step that ran.
     pub(super) async fn run_steps(
         &mut self,
         permit: &Permit,
@@ -250,12 +272,14 @@ impl Session {
             };
             match self.run_keys(permit, tenant, run, writes).await? {
                 Some(results) => return Ok(results),
+                // A watched key has changed. Record that, and run the steps again without the
+                // guards.
                 None => self.watched.is_changed = true,
             }
         }
     }
 
-    /// Runs commands as one entry if one of them `writes`, or else as one read.
+    /// Runs commands as one log entry if `writes` is set, and otherwise as one linearizable read.
     pub(crate) async fn run_keys(
         &self,
         permit: &Permit,
@@ -267,6 +291,7 @@ impl Session {
         let as_entry = |run| propose(permit, services, &self.server.subjects, tenant, run);
         if writes {
             check_not_stalled(&services.node, self.received)?;
+            // `PUBLISH` replies with the number of subscribers on this node.
             for step in &mut run.steps {
                 if let RedisCommand::Any(AnyCommand::Publish { message, receivers }) = step {
                     *receivers = self.server.channels.receivers(tenant, message) as u32;
@@ -275,8 +300,9 @@ impl Session {
             }
             return as_entry(run).await;
         }
-        // If this node lags, read through the log to get newer rows. Replies that are too large for
-        // an entry must wait until this node has caught up.
+
+        // If this node lags, submit the read as a log entry instead of waiting to catch up. If the
+        // replies are too large for an entry, fall back to the local read below.
         if services.node.lags() && check_not_stalled(&services.node, self.received).is_ok() {
             let results = as_entry(run.clone()).await?;
             let needed = if run.whole { run.steps.len() } else { 1 };
@@ -284,6 +310,7 @@ impl Session {
                 return Ok(results);
             }
         }
+
         let keys = self.key_reader(tenant, "redis").await?;
         let db = run.db;
         let query = |rows: &MeteredRows<'_, '_>, now| {
@@ -295,8 +322,8 @@ impl Session {
         keys.read_rows(query).await
     }
 
-    /// Waits until this node has applied all acknowledged changes. Reads of one `kind` wait for
-    /// each other if they are costly.
+    /// Waits for a read barrier, and returns a reader that sees all acknowledged writes. Expensive
+    /// reads with the same `kind` are paced together.
     pub(crate) async fn key_reader<'a>(
         &'a self,
         tenant: &'a TenantId,

@@ -9,7 +9,8 @@ use jeton_core::reply::RedisAnswer;
 use super::Session;
 
 impl Session {
-    /// Returns a map with `state`, `subject` and `reason`.
+    /// Handles `JETON.OWNER`. The reply is a map with the key's `state`, the `subject` that owns
+    /// it, and a `reason` that explains both.
     pub(crate) async fn key_owner(
         &self,
         tenant: &TenantId,
@@ -17,10 +18,12 @@ impl Session {
     ) -> Result<RedisAnswer, RedisError> {
         let [name] = args else { return Err(RedisError::arity("jeton.owner")) };
         let _permit = self.admit_operation(tenant, false).await?;
+
         let rules = self.server.subjects.rules_for(tenant);
         let db = self.db;
         let keys = self.key_reader(tenant, "redis").await?;
         let report = keys.read_rows(|rows, now| owner::report(rows, now, tenant, db, name, &rules));
+
         let (state, subject, reason) = match report.await? {
             OwnerReport::Absent => ("ABSENT", None, "There is no such key.".to_owned()),
             OwnerReport::Ended => {
@@ -37,6 +40,7 @@ impl Session {
                 (state, subject, reason)
             }
         };
+
         let text = |text: &str| RedisAnswer::Text(text.to_owned().into());
         Ok(RedisAnswer::Map(vec![
             (text("state"), text(state)),
@@ -73,7 +77,7 @@ fn reason(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
             "Its value has no user at the places in `redis_subjects`."
         }
         OwnerFinding::Read(PathContent::NoId) => {
-            "The place in `redis_subjects` contains something else than a text or an integer of up \
+            "The place in `redis_subjects` contains a value other than a text or an integer of up \
              to 256 bytes. If that is an object, add the field with the id to the place."
         }
         OwnerFinding::Read(PathContent::Malformed) => "Its value is incomplete or damaged.",
@@ -82,6 +86,7 @@ fn reason(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
              compressed or encrypted."
         }
     };
+
     let suffix = if owner.is_some() { " It has kept the user that it had before." } else { "" };
     format!("{explanation}{suffix}")
 }

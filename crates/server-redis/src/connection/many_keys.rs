@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use super::{CommandResult, Output, Session};
 use crate::pinned_memory::Claim;
 
-/// Keys in a part. A command with more keys is also divided if their values are too large together.
+/// Maximum keys per part of a split command. A command with more keys is split if its key names or
+/// their values are too large for one request.
 const PART_KEYS: usize = 500;
 
 pub(super) fn may_need_parts(name: &str, args: &[Bytes]) -> bool {
@@ -50,9 +51,12 @@ impl Session {
         if let Some(long) = keys.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
             return Err(RedisError::NameTooLong { bytes: long.len() as u64 });
         }
+
         let tenant = self.authorize().await?;
         let counting = if spec.writes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
         let permit = self.admit_or_delay(&tenant, counting, false).await?;
+
+        // Try all keys at once if possible. Whenever a part proves too large, reduce the part size.
         let mut part_size = if fits_a_request(keys) { keys.len() } else { PART_KEYS };
         let mut done = 0;
         let mut sum = 0;
@@ -60,6 +64,7 @@ impl Session {
         while done < keys.len() {
             let part = &keys[done..keys.len().min(done + part_size)];
             let step = [spec.parse(part, 0)?];
+            // Authorize each part, because the client may lose its access in between.
             let result = match self.authorize().await {
                 Err(error) => Err(error),
                 Ok(_) if fits_a_request(part) => {
@@ -67,6 +72,7 @@ impl Session {
                 }
                 Ok(_) => Err(RedisError::TooMuch),
             };
+
             match result.and_then(|mut result| result.pop().ok_or(RedisError::TooMuch)) {
                 Ok(RedisAnswer::Int(count)) => sum += count,
                 Ok(RedisAnswer::List(more)) => {
@@ -91,6 +97,7 @@ impl Session {
             }
             done += part.len();
         }
+
         Ok(if values.is_empty() { RedisAnswer::Int(sum) } else { RedisAnswer::List(values) })
     }
 }

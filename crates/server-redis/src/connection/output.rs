@@ -22,7 +22,8 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Flushes the buffer. Meanwhile its bytes count towards the limit on unread output.
+    /// Writes the buffer to the socket. Until that completes, its bytes count towards the node's
+    /// limit on unread output.
     pub(super) async fn send(&mut self) -> io::Result<()> {
         let _reservation = self.slot.unread.hold(self.bytes.len());
         let mut rest = &self.bytes[..];
@@ -40,13 +41,15 @@ impl Output {
             }
             rest = &rest[sent..];
         }
+
         self.connection.flush().await?;
         self.bytes.clear();
         self.bytes.shrink_to(FLUSH_THRESHOLD_BYTES);
         Ok(())
     }
 
-    /// Encodes a reply, and flushes if the buffer is full. Only the encoded form stays in memory.
+    /// Encodes a reply, and flushes if the buffer is full. Drops `reply` before flushing, so that a
+    /// slow client doesn't keep two copies in memory.
     pub(super) async fn write_reply(
         &mut self,
         version: Version,
@@ -60,6 +63,7 @@ impl Output {
                          node";
             version.write(&RedisError::new(message).into(), &mut self.bytes);
         }
+
         drop(reply);
         if self.bytes.len() >= FLUSH_THRESHOLD_BYTES { self.send().await } else { Ok(()) }
     }

@@ -18,13 +18,13 @@ use crate::command_table::lower;
 use crate::errors::failure_to_error;
 use crate::proposal::{COMMAND_TIMEOUT, random};
 
-/// Rows that are read at once. Meanwhile the node applies nothing.
+/// Maximum rows per page. It is low because the node can't apply commands while it reads a page.
 const PAGE_ROWS_MAX: usize = 64;
-/// Keys that one `SCAN` visits at most.
+/// Upper limit for the `COUNT` option of `SCAN`.
 const COUNT_MAX: usize = 1_000;
 
-/// Free pattern-matching steps per byte of a key name, which counts as at least 1,024 bytes.
-/// Further steps come from one budget for the whole command.
+/// The allowance of pattern-matching steps per byte of a key name. Short names count as 1,024
+/// bytes. Steps beyond the allowance are charged to a budget for the whole command.
 const FREE_STEPS_PER_BYTE: usize = 3;
 
 /// The filters of a scan.
@@ -39,7 +39,7 @@ struct ScanOptions<'a> {
 struct KeyScanner<'a> {
     reader: KeyReader<'a>,
     db: u8,
-    /// The budget for pattern matching beyond the free steps.
+    /// The command's budget for pattern matching beyond the allowance of [`FREE_STEPS_PER_BYTE`].
     excess_budget: Budget,
 }
 
@@ -56,9 +56,11 @@ impl KeyScanner<'_> {
         let page = self.reader.read_rows(|rows, now| {
             let page =
                 redis::page(rows, now, tenant, db, cursor, rows_max, filter.includes_suspended)?;
+
             let bytes: usize = page.keys.iter().map(|(name, _)| name.len().max(1_024)).sum();
             let allowance = Work::pattern(FREE_STEPS_PER_BYTE * bytes);
             let budget = Budget::new(Work::STEP.max(allowance));
+
             let is_match = |(name, kind): &(Bytes, redis::KeyType)| {
                 filter.pattern.is_none_or(|filter| pattern::matches(filter, name, &budget))
                     && filter.kind.as_ref().is_none_or(|filter| filter == kind.name())
@@ -70,10 +72,12 @@ impl KeyScanner<'_> {
             Ok((names, page.next, budget, allowance))
         });
         let (names, next, budget, allowance) = page.await?;
+
         self.excess_budget.spend(budget.spent() - allowance);
         if budget.is_spent() || self.excess_budget.is_spent() {
             return Err(RedisError::TooCostly);
         }
+
         if next != 0 {
             tokio::task::yield_now().await;
         }
@@ -89,12 +93,15 @@ impl Session {
         args: &[Bytes],
     ) -> CommandResult {
         let _permit = self.admit_operation(tenant, false).await?;
+
+        // `KEYS` and `DBSIZE` read the whole database, so they also need a permit for a full scan.
         let scan_permit = self.server.full_scans.acquire(tenant, 1);
         let scan_permit =
             matches!(name, "keys" | "dbsize").then(|| timeout(COMMAND_TIMEOUT, scan_permit));
         let scan_permit = OptionFuture::from(scan_permit).await.transpose();
         let _scan_permit =
             scan_permit.map_err(|_| failure_to_error(failures::reads_too_costly()))?;
+
         let reader = self.key_reader(tenant, "redis scan").await?;
         let mut keys = KeyScanner { reader, db: self.db, excess_budget: Budget::new(Work::STEP) };
         let all = ScanOptions::default();
@@ -154,7 +161,9 @@ impl Session {
 async fn scan(keys: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) -> CommandResult {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
     let mut cursor = number(cursor).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
+
     let mut filter = ScanOptions::default();
+    // Redis' default for `COUNT`.
     let mut count = 10;
     let (pairs, rest) = options.as_chunks::<2>();
     for [option, value] in pairs {
@@ -175,6 +184,7 @@ async fn scan(keys: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) -> Co
     if !rest.is_empty() {
         return Err(RedisError::Syntax);
     }
+
     let mut names = Vec::new();
     let mut remaining = count.min(COUNT_MAX);
     while remaining > 0 {
@@ -187,6 +197,7 @@ async fn scan(keys: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) -> Co
             break;
         }
     }
+
     let cursor = RedisAnswer::Text(cursor.to_string().into());
     Ok(RedisAnswer::List(vec![cursor, RedisAnswer::List(names)]))
 }

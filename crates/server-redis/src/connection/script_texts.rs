@@ -1,7 +1,8 @@
-//! `SCRIPT`, and the texts that `EVALSHA` names.
+//! Handles `SCRIPT`, and looks up the source of a script by its digest for `EVALSHA`.
 //!
-//! Loaded scripts are the fields of a hash in a database that no client can select. So they are
-//! replicated and stored like any key. The texts of `EVAL` are only in the cache of their node.
+//! `SCRIPT LOAD` stores a script as a field of a hash, in a database that clients can't select. So
+//! loaded scripts are replicated and persisted like any key. A script that is sent with `EVAL` is
+//! only cached on the node that received it.
 
 use bytes::Bytes;
 use jeton_core::command::{AnyCommand, HashCommand, RedisCommand, RedisError, RunKeys};
@@ -55,7 +56,8 @@ impl Session {
         })
     }
 
-    /// Looks up a script's source, even if another node has only just loaded it.
+    /// Looks up a script's source locally, and then with a linearizable read, which also finds a
+    /// script that was just loaded through another node.
     pub(super) async fn find_source(
         &self,
         tenant: &TenantId,
@@ -64,13 +66,15 @@ impl Session {
         if let Some(text) = self.local_source(tenant, digest) {
             return Ok(Some(text));
         }
+
         let permit = self.admit_operation(tenant, false).await?;
         self.run_on_script_store(&permit, tenant, vec![get_script(digest)], false)
             .await
             .map(into_text)
     }
 
-    /// Runs commands on the loaded scripts. There are no replies while the level is too low.
+    /// Runs commands in the hidden database of loaded scripts. Returns an empty list if the
+    /// cluster's level doesn't support stored scripts yet.
     async fn run_on_script_store(
         &self,
         permit: &Permit,
@@ -106,7 +110,8 @@ impl Session {
                 let delete = AnyCommand::Delete { names: vec![SCRIPTS_KEY] }.into();
                 self.run_on_script_store(&permit, tenant, vec![delete], true).await?;
                 cache.lock().flush(tenant);
-                // This node may have received the reply before applying the entry.
+                // This empty read waits until this node has applied the deletion. The leader's
+                // reply may have arrived before that.
                 self.run_on_script_store(&permit, tenant, Vec::new(), false)
                     .await
                     .map(|_| RedisAnswer::Ok)
@@ -116,33 +121,40 @@ impl Session {
         }
     }
 
+    /// Handles `SCRIPT LOAD`: stores the script in the cluster if possible, and otherwise caches it
+    /// on this node.
     async fn load(&self, permit: &Permit, tenant: &TenantId, text: &Bytes) -> CommandResult {
         let digest = sha1(text);
         let queries = vec![has_script(&digest), HashCommand::Count { name: SCRIPTS_KEY }.into()];
         let has_capacity = match self.run_on_script_store(permit, tenant, queries, false).await?[..]
         {
+            // The script is already stored.
             [RedisAnswer::Int(1), _] => return Ok(RedisAnswer::Text(digest.into())),
             [_, RedisAnswer::Int(..STORED_SCRIPTS_MAX)] => text.len() <= KEY_VALUE_BYTES_MAX,
             _ => false,
         };
+
         self.check_syntax(permit, tenant, text).await?;
+
         let field = digest.clone().into();
         let value = text.clone();
         let add = vec![HashCommand::SetNew { name: SCRIPTS_KEY, field, value }.into()];
         let is_stored = has_capacity
             && match self.run_on_script_store(permit, tenant, add, true).await {
-                // With a full disk, scripts can still read and delete.
+                // If the disk is full, only cache the script, so that it can still read and delete
+                // keys.
                 Err(error) if error.to_string().starts_with("OOM") => false,
                 stored => !stored?.is_empty(),
             };
+
         if !is_stored {
             self.server.scripts.cache.lock().put(tenant, &digest.as_str().into(), text);
         }
         Ok(RedisAnswer::Text(digest.into()))
     }
 
-    /// Checks the syntax by running the script with an immediate return, since compiling needs a
-    /// script thread and budget.
+    /// Checks a script's syntax by running it with a `return` prepended. It takes the normal
+    /// execution path, because compiling also needs a script thread and a budget.
     async fn check_syntax(
         &self,
         permit: &Permit,

@@ -1,8 +1,8 @@
 //! Emulates `SENTINEL` and `CLUSTER`, so that clients in those modes discover all nodes.
 //!
-//! Every node can do everything, so each one names itself as the master of all keys, and the others
-//! as further sentinels or as replicas. If it is lost, its clients continue at another one, which
-//! does the same.
+//! Every node can serve every command. So each node reports itself as the master of all keys, and
+//! the other nodes as sentinels or replicas. If a node fails, its clients ask another node, which
+//! then reports itself as the master.
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
@@ -11,12 +11,12 @@ use jeton_core::reply::RedisAnswer;
 use super::handshake::{map, text};
 use super::{CommandResult, Session};
 
-/// Names of the master, besides those that clients ask for.
+/// The master names that `SENTINEL MASTERS` lists. Other subcommands accept any name.
 const MASTER_NAMES: [&str; 2] = ["jeton", "mymaster"];
-/// Slots of a Redis cluster.
+/// The number of hash slots in a Redis cluster.
 const SLOTS: i64 = 16_384;
 
-/// A node of the cluster, as its clients reach it.
+/// A node's id in Redis' format, and the address at which clients reach the node.
 struct NodeAddress {
     id: String,
     host: String,
@@ -69,17 +69,20 @@ impl Session {
             let message = "LOADING this node can't answer now: use another one";
             return Err(RedisError::new(message));
         }
+
         let mut local = None;
         let mut others = Vec::new();
         for member in &status.members {
             let address = NodeAddress::parse(member.id, &member.member.client_addr);
             if member.id == status.node { local = address } else { others.extend(address) }
         }
+
         let message = "ERR this node has no address for clients: set client_advertise";
         Ok((local.ok_or_else(|| RedisError::new(message))?, others))
     }
 
-    /// Returns how many other nodes have every acknowledged write on disk.
+    /// Returns the reply to `WAIT`: the size of a majority minus one. At least that many other
+    /// nodes have each acknowledged write on disk.
     pub(crate) fn durable_replicas(&self) -> Result<usize, RedisError> {
         let status = self.server.serving()?.node.status();
         Ok(status.members.iter().filter(|member| member.voter).count() / 2)
@@ -106,6 +109,7 @@ impl Session {
             "nodes" => {
                 let line = |node: &NodeAddress, flags: &str, slots: &str| {
                     let NodeAddress { id, host, port } = node;
+                    // By Redis' convention, the cluster bus port is the client port plus 10,000.
                     format!("{id} {host}:{port}@{} {flags} 0 0 1 connected{slots}\n", port + 10_000)
                 };
                 let all = format!(" 0-{}", SLOTS - 1);
@@ -138,7 +142,7 @@ impl Session {
                     .map_or(MASTER_NAMES[0].into(), |name| String::from_utf8_lossy(name));
                 local.sentinel(&name, "master", count)
             }
-            // redis-py looks for its name here.
+            // redis-py searches this list for its configured master name.
             "masters" => RedisAnswer::List(
                 MASTER_NAMES.map(|name| local.sentinel(name, "master", count)).into(),
             ),

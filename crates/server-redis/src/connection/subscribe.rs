@@ -23,10 +23,12 @@ use crate::channels::{Delivery, Mailbox, Subscriptions, TopicKind};
 use crate::command_table::{self, lower};
 use crate::proposal::COMMAND_TIMEOUT;
 
-/// How often a subscriber without messages is checked. Its key may be revoked, or its node cut off.
+/// Interval at which an idle subscriber is checked, because its API key may have been revoked, or
+/// this node may have lost contact with the leader.
 const SUBSCRIBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns the kind of topics that a command changes, and whether it subscribes.
+/// Parses a command name such as `psubscribe` or `sunsubscribe`. Returns the kind of topic, and
+/// `true` for subscribing or `false` for unsubscribing. Returns `None` for other commands.
 pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
     let start = name.strip_suffix("subscribe")?;
     let prefix = start.strip_suffix("un").unwrap_or(start);
@@ -34,14 +36,16 @@ pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
 }
 
 impl Session {
-    /// Returns the special reply for a RESP 2 subscriber, which can't distinguish replies from
-    /// messages.
+    /// Restricts the commands of a subscribed RESP 2 connection, whose client can't distinguish
+    /// replies from messages. Returns a special reply for `PING`, an error for a forbidden command,
+    /// and `None` if the command should run normally.
     pub(super) fn subscriber_reply(&self, name: &str, args: &[Bytes]) -> Option<RedisAnswer> {
         self.subscriber.as_ref().filter(|_| self.version == Version::Two)?;
         if name == "ping" && args.len() < 2 {
             let echo = RedisAnswer::Text(args.first().cloned().unwrap_or_default());
             return Some(RedisAnswer::List(vec![text("pong"), echo]));
         }
+
         let message = format!(
             "ERR Can't execute '{name:.64}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT \
              / RESET are allowed in this context"
@@ -50,7 +54,7 @@ impl Session {
         (!is_allowed).then(|| RedisError::new(&message).into())
     }
 
-    /// Runs a [`subscription_command`], and confirms each change.
+    /// Runs a [`subscription_command`], and sends one confirmation for each topic.
     pub(super) async fn change_subscriptions(
         &mut self,
         name: &str,
@@ -68,12 +72,17 @@ impl Session {
         if let Err(error) = prepared {
             return self.reply(out, error.into()).await;
         }
+
         self.forward_messages(out).await?;
+
+        // Unsubscribing without arguments applies to all topics of this kind.
         if topics.is_empty() {
             topics.extend(
                 self.subscriber.iter().flat_map(|subscriber| subscriber.topics(kind)).cloned(),
             );
         }
+
+        // If there are no topics at all, send a single confirmation with a nil topic.
         for topic in topics.iter().map(Some).chain(topics.is_empty().then_some(None)) {
             if let Some((subscriber, topic)) = self.subscriber.as_mut().zip(topic) {
                 if !subscribes {
@@ -83,11 +92,13 @@ impl Session {
                     break;
                 }
             }
+
             let count = RedisAnswer::count(
                 self.subscriber.as_ref().map_or(0, |subscriber| subscriber.count(kind)),
             );
             out.push(self.version, &[text(name), RedisAnswer::text(topic), count]).await?;
         }
+
         self.subscriber.take_if(|subscriber| subscriber.is_idle());
         self.record_command(command_table::metric_label(name), started);
         Ok(())
@@ -99,11 +110,15 @@ impl Session {
             let tenant = self.authorize().await?;
             self.admit_operation(&tenant, false).await.map(|permit| (tenant, permit))
         };
-        // Libraries don't repeat a refused subscription, but they do after a lost connection.
+        // If the change is refused, close the connection. Client libraries don't retry a refused
+        // subscription, but they do resubscribe after reconnecting.
         let (tenant, _permit) =
             admitted.await.inspect_err(|_| self.should_close = self.tenant.is_some())?;
-        // Without a leader, the next check closes the connection, too.
+
+        // Ignore a failure to catch up: if there is no leader, `check_subscriber` closes the
+        // connection.
         let _ = catch_up(&self.server.services()?.node, Instant::now() + COMMAND_TIMEOUT).await;
+
         let channels = &self.server.channels;
         let memory = self.server.pinned.claim(Some(&tenant));
         let join = || channels.join(&tenant, self.connection_id, memory);
@@ -111,7 +126,8 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until [`Self::forward_messages`] has something to do.
+    /// Waits until [`Self::forward_messages`] should run: a message has arrived, the mailbox is
+    /// closed, or the periodic check is due. Never returns if there are no subscriptions.
     pub(super) async fn wait_for_messages(&self) {
         match &self.subscriber {
             Some(subscriber) => drop(
@@ -121,15 +137,17 @@ impl Session {
         }
     }
 
-    /// Sends the messages that wait. After an error, the connection must be closed.
+    /// Checks the subscriber's access, and sends the messages in its mailbox. After an error, the
+    /// caller must close the connection.
     pub(super) async fn forward_messages(&mut self, out: &mut Output) -> io::Result<()> {
         let Some(mailbox) =
             self.subscriber.as_ref().map(|subscriber| Arc::clone(&subscriber.mailbox))
         else {
             return Ok(());
         };
-        // Count before the check: later messages may have been published after the API key was
-        // revoked.
+
+        // Send only the messages that were queued before the access check. Later messages may have
+        // been published after the API key was revoked.
         let count = mailbox.count().unwrap_or(0);
         let reason = match self.check_subscriber(&mailbox.tenant).await {
             Err(reason) => reason,
@@ -139,12 +157,15 @@ impl Session {
                 sent = self.send_messages(&mailbox, count, out) => return sent,
             },
         };
+
         info!(tenant = %mailbox.tenant, why = reason, "a subscriber was disconnected");
         Err(io::ErrorKind::ConnectionAborted.into())
     }
 
+    /// Fails with the reason for disconnecting if this node is stale, or if the subscriber has lost
+    /// access to its tenant.
     async fn check_subscriber(&mut self, tenant: &TenantId) -> Result<(), &'static str> {
-        let node = &self.server.serving().map_err(|_| "this node stops")?.node;
+        let node = &self.server.serving().map_err(|_| "this node is stopping")?.node;
         let fresh = wait_for_read_point(
             node,
             Consistency::Bounded(COMMAND_TIMEOUT),
@@ -152,8 +173,9 @@ impl Session {
         )
         .await;
         fresh.map_err(|_| "this node doesn't keep up with a leader")?;
+
         let is_allowed = self.authorize().await.is_ok_and(|current| current == *tenant);
-        is_allowed.then_some(()).ok_or("it may no longer use its tenant")
+        is_allowed.then_some(()).ok_or("it has lost access to its tenant")
     }
 
     async fn send_messages(
@@ -170,6 +192,7 @@ impl Session {
                 TopicKind::from_message(message)
             };
             let topic = pattern.as_ref().unwrap_or(&message.channel);
+            // Skip the message if the client has unsubscribed since it was queued.
             if self
                 .subscriber
                 .as_ref()
@@ -184,7 +207,7 @@ impl Session {
         out.send().await
     }
 
-    /// `PUBSUB`. As in a Redis Cluster, it reports the subscribers of this node.
+    /// Handles `PUBSUB`. As in a Redis Cluster, it reports only the subscribers on this node.
     pub(super) async fn pubsub(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
         let [subcommand, args @ ..] = args else { return Err(RedisError::arity("pubsub")) };
         let _permit = self.admit_operation(tenant, false).await?;
@@ -199,6 +222,7 @@ impl Session {
             };
             (reply, budget.spent())
         };
+
         // The command reads no rows, but its work counts towards the tenant's read pacing.
         let reader = self.local_reader(tenant, "redis channels")?;
         let charged = reader.read_rows(|rows, _| {

@@ -1,4 +1,5 @@
-//! `MULTI`, `EXEC`, `WATCH`: all commands of a transaction are one entry, or one read.
+//! Handles `MULTI`, `EXEC` and `WATCH`. A transaction runs as a single log entry, or as a single
+//! read if it doesn't write.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -25,14 +26,16 @@ const MULTI_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
 /// Maximum watched keys per connection.
 const WATCHED_KEYS_MAX: usize = 1_000;
 
-/// An open transaction. It copies arguments, because a slice would pin its whole read buffer.
+/// The commands queued since `MULTI`. Their arguments are copied, because a slice would keep its
+/// whole read buffer in memory.
 pub(crate) struct Transaction {
     items: Vec<Item>,
     bytes: usize,
-    /// The scripts that it calls. Their texts stay in memory even if the cache drops them.
+    /// The digests of the queued scripts. Each script's source is charged to `memory` once, because
+    /// the transaction keeps it alive even if the cache evicts it.
     digests: HashSet<Arc<str>>,
     memory: Claim,
-    /// Whether a request was refused: then nothing is run.
+    /// Whether a command was refused while it was being queued. If so, `EXEC` runs nothing.
     is_aborted: bool,
 }
 
@@ -41,11 +44,13 @@ impl Transaction {
         Self { items: Vec::new(), bytes: 0, digests: HashSet::new(), memory, is_aborted: false }
     }
 
-    /// Adds a command on keys. Errors in its arguments become its reply, as in Redis.
+    /// Queues a command on keys. As in Redis, a wrong number of arguments aborts the transaction,
+    /// whereas any other argument error becomes the command's reply in `EXEC`.
     pub(crate) fn push(&mut self, spec: &'static RedisCommandSpec, words: &[Bytes]) -> RedisAnswer {
         if !spec.accepts_arity(words.len()) {
             return self.refuse(RedisError::arity(spec.name));
         }
+
         let item = match spec.parse(&copy_arguments(&words[1..]), random()) {
             Ok(command) => Item::Step { command, writes: spec.writes },
             Err(error) => Item::Answer(error.into()),
@@ -78,6 +83,7 @@ impl Transaction {
             let limit = if is_full { "MULTI_COMMANDS_MAX" } else { "MULTI_BYTES_MAX" };
             return self.refuse(RedisError::over_limit(limit, &message));
         }
+
         if !self.is_aborted {
             if let Err(error) =
                 self.memory.add(size_of::<Item>() + argument_bytes(words) + more_bytes)
@@ -89,6 +95,7 @@ impl Transaction {
         RedisAnswer::Word("QUEUED".into())
     }
 
+    /// Marks the transaction as aborted, and returns `error` as the reply.
     pub(crate) fn refuse(&mut self, error: RedisError) -> RedisAnswer {
         self.is_aborted = true;
         error.into()
@@ -106,8 +113,9 @@ pub(crate) struct WatchedKeys {
 }
 
 impl WatchedKeys {
-    /// Returns the guards of absent keys, which commands before `MULTI` must check. Such a key
-    /// could be created, read, and deleted again before `EXEC`.
+    /// Returns the guards of watched keys that didn't exist at `WATCH`. Commands between `WATCH`
+    /// and `MULTI` must check these guards. Otherwise such a key could be created, read by this
+    /// client, and deleted again, and `EXEC` would not notice.
     pub(crate) fn absent_key_guards(&self, db: u8) -> Vec<RedisKeyGuard> {
         let keys =
             self.keys.iter().filter(|(key_db, guard)| *key_db == db && guard.changed.is_none());
@@ -128,8 +136,10 @@ impl Session {
                 format!("ERR a connection can watch {WATCHED_KEYS_MAX} keys: use UNWATCH");
             return Err(RedisError::over_limit("WATCHED_KEYS_MAX", &message));
         }
+
         let memory = self.watched.memory.get_or_insert_with(|| self.server.pinned.claim(None));
         memory.resize(Some(tenant), memory.bytes() + argument_bytes(names))?;
+
         let keys = self.key_reader(tenant, "redis watch").await?;
         let db = self.db;
         let guards = keys.read_rows(|rows, now| {
@@ -146,6 +156,7 @@ impl Session {
             return Err(RedisError::new("ERR EXEC without MULTI"));
         };
         let watched = std::mem::take(&mut self.watched);
+
         if queue.is_aborted {
             let message = "EXECABORT Transaction discarded because of previous errors.";
             return Err(RedisError::new(message));
@@ -160,9 +171,11 @@ impl Session {
                 self.db
             )));
         }
+
         let guards = watched.keys.into_iter().map(|(_, guard)| guard).collect();
         let flushes = queue.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
         let permit = self.admit_operation(tenant, flushes).await?;
+
         let replies = if queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
             self.run_scripts(&permit, tenant, queue.items, guards).await?
         } else {
@@ -185,6 +198,7 @@ impl Session {
         let Some(results) = self.run_keys(permit, tenant, run, writes).await? else {
             return Ok(None);
         };
+
         if results.len() < count {
             return Err(RedisError::over_limit(
                 if writes { "KEY_ANSWER_BYTES_MAX" } else { "PAGE_BYTES_MAX" },
@@ -192,6 +206,7 @@ impl Session {
                  changed: read large values outside of it",
             ));
         }
+
         let mut results = results.into_iter();
         let replies = queue.items.into_iter().map(|item| match item {
             Item::Answer(reply) => reply,

@@ -27,7 +27,7 @@ const LIBRARIES: [&str; 11] = [
     "SE.Redis",
 ];
 
-/// How often the same refused command is logged.
+/// Minimum interval between two log lines about the same unsupported command.
 const LOG_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// When each refused command was last logged.
@@ -53,6 +53,7 @@ impl Session {
                 ("other", message)
             }
         };
+
         self.record_refusal(label, name);
         RedisError::new(&message)
     }
@@ -65,12 +66,15 @@ impl Session {
         if let Some(services) = self.server.services.get() {
             services.metrics.redis.count_unsupported(command, library);
         }
+
         let now = Instant::now();
         let mut logged = LAST_LOGGED.lock();
-        // A faulty client may send a secret as a command: those have digits, or are longer.
+        // A faulty client may send a secret in place of a command name. So log the name only if it
+        // is short and has no digits, unlike typical secrets.
         let is_plain = name.len() <= 24
             && name.bytes().all(|byte| b"._".contains(&byte) || byte.is_ascii_lowercase());
         let name = if is_plain && logged.len() < LOGGED_MAX { name } else { command };
+
         if logged.get(name).is_none_or(|last| now >= *last + LOG_INTERVAL) {
             logged.insert(name.to_owned(), now);
             warn!(

@@ -1,4 +1,5 @@
-//! Reads the arguments of a library's function, and charges for them.
+//! Reads the arguments of Lua library functions that are written in Rust, and charges them to the
+//! script's budget.
 
 use std::rc::Rc;
 
@@ -8,10 +9,11 @@ use super::budget::ScriptBudget;
 use super::errors::{bad_argument, caller_error};
 use super::values::VALUE_STEPS;
 
-/// Maximum return values of a function. Lua's stack holds 8,000.
+/// Maximum return values of a function. This stays below the 8,000 values that Lua's stack can
+/// hold.
 const RESULTS_MAX: usize = 7_000;
 
-/// The arguments that were not read yet.
+/// A cursor over the arguments of one call from Lua.
 pub(super) struct Arguments<'a> {
     pub(super) lua: &'a Lua,
     pub(super) budget: &'a ScriptBudget,
@@ -73,7 +75,7 @@ impl<'a> Arguments<'a> {
     }
 }
 
-/// A function of a library.
+/// A Lua library function that is implemented in Rust.
 pub(super) type LibraryFunction = fn(&mut Arguments<'_>) -> mlua::Result<MultiValue>;
 
 /// Builds a library table from `functions`.

@@ -28,6 +28,7 @@ const FUNCTIONS: [(&str, BitFunction); 11] = [
     ("ror", BitFunction::Shift(i32::rotate_right)),
 ];
 
+/// Reads the next argument as a 32-bit integer: rounds it, and wraps it modulo 2^32.
 fn bits(arguments: &mut Arguments<'_>) -> mlua::Result<i32> {
     Ok((arguments.number()?.round_ties_even() % 4_294_967_296.0) as i64 as i32)
 }
@@ -50,14 +51,17 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
         };
         library.set(name, lua.create_function(call)?)?;
     }
+
     let budget = Rc::clone(budget);
     let hex = move |lua: &Lua, values: MultiValue| {
         let mut arguments = Arguments::new(lua, &budget, values);
         let number = bits(&mut arguments)?;
         let digits = if arguments.remaining() > 0 { bits(&mut arguments)? } else { 8 };
+        // A negative digit count selects uppercase digits.
         let mut text = if digits < 0 { format!("{number:08X}") } else { format!("{number:08x}") };
         Ok(text.split_off(8 - digits.unsigned_abs().min(8) as usize))
     };
+
     library.set("tohex", lua.create_function(hex)?)?;
     Ok(library)
 }

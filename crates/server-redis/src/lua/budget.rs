@@ -4,7 +4,8 @@
 //! two long strings, so the thread's processor time is limited, too. Scripts never run in the state
 //! machine, so nodes need not agree on where a script stops.
 //!
-//! A budget that is spent stays spent: every later charge fails, whatever the script catches.
+//! Once a budget is exhausted, every later charge fails. So a script can't keep running by catching
+//! the error.
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
@@ -20,16 +21,18 @@ use tokio::time::Instant;
 pub(super) const SCRIPT_STEPS_MAX: usize = 25_000_000;
 /// Maximum CPU time.
 const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
-/// Bytes of Lua's memory, including garbage.
+/// Maximum memory of the Lua interpreter in bytes, including uncollected garbage.
 pub(super) const SCRIPT_MEMORY_BYTES_MAX: usize = 16 << 20;
-/// Bytes that are copied into Lua and out of it.
+/// Maximum total bytes that are copied into and out of Lua.
 const SCRIPT_COPIED_BYTES_MAX: usize = 32 << 20;
 /// Maximum in-memory size of the replies.
 const SCRIPT_ANSWER_BYTES_MAX: usize = 16 << 20;
-/// After this much processor time a script is slow: it lets other threads go first, and it ends if
-/// its client has left. Locks and rate limiters need less than a millisecond.
+/// The CPU time after which a script counts as slow. A slow script's thread gets a lower priority,
+/// and the script is stopped if its client has disconnected. Typical scripts for locks and rate
+/// limiters need less than a millisecond.
 pub(crate) const SLOW_SCRIPT_THRESHOLD: Duration = Duration::from_millis(25);
-/// Interval between reads of the CPU time, which unlike the monotonic clock need a system call.
+/// Interval between checks of the thread's CPU time. Reading it needs a system call, so the cheap
+/// monotonic clock decides when a check is due.
 const CPU_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Signals that a client has disconnected. A half-closed connection counts as disconnected.
@@ -56,8 +59,8 @@ pub(crate) fn thread_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// The steps, memory and time that a script has used, and their limits. It belongs to the thread
-/// that made it.
+/// Tracks a script's steps, bytes and CPU time against their limits. It must stay on the thread
+/// that created it, because it measures that thread's CPU time.
 pub(crate) struct ScriptBudget {
     steps_left: Cell<usize>,
     copied_bytes_left: Cell<usize>,
@@ -89,7 +92,8 @@ impl ScriptBudget {
         Self { steps_left: Cell::new(steps), time_max, ..Self::new(DisconnectFlag::default()) }
     }
 
-    /// Charges steps before they are taken, and reads the clock.
+    /// Charges `steps` before the work is done, and periodically checks the CPU time. Fails if the
+    /// budget is exhausted.
     pub(crate) fn spend(&self, steps: usize) -> mlua::Result<()> {
         if self.refusal.get().is_some() {
             return Err(stop_error());
@@ -98,6 +102,7 @@ impl ScriptBudget {
             let detail = format!("needs more than {SCRIPT_STEPS_MAX} steps");
             return Err(self.exceed("SCRIPT_STEPS_MAX", &detail));
         }
+
         let now = Instant::now();
         if now < self.next_check.get() {
             return Ok(());
@@ -113,9 +118,11 @@ impl ScriptBudget {
             let detail = format!("ran for more than {} s", SCRIPT_TIME_MAX.as_secs_f32());
             return Err(self.exceed("SCRIPT_TIME_MAX", &detail));
         }
+
         if time < SLOW_SCRIPT_THRESHOLD {
             return Ok(());
         }
+
         if self.disconnect.is_disconnected.load(Ordering::Relaxed) {
             self.disconnect.has_stopped_script.store(true, Ordering::Relaxed);
             return Err(self.refuse(RedisError::new(
@@ -123,6 +130,7 @@ impl ScriptBudget {
                  Nothing was changed: keep the connection open until a slow script has answered",
             )));
         }
+
         if !IS_LOWERED.replace(true) {
             background::lower_priority();
         }

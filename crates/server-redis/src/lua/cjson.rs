@@ -9,19 +9,21 @@ use super::values::VALUE_STEPS;
 
 /// Maximum nesting of arrays and objects.
 const DEPTH_MAX: usize = 128;
-/// An array with more elements must not be mostly empty.
+/// An array longer than this is refused if more than half of its elements are missing.
 const SPARSE_ARRAY_THRESHOLD: usize = 10;
 
 pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
     let cjson = lua.create_table()?;
     let encode_budget = Rc::clone(budget);
     let decode_budget = Rc::clone(budget);
+
     let encode = move |lua: &Lua, value: Value| {
         let mut writer = Writer { json: Vec::new(), budget: &encode_budget };
         writer.value(&value, 0)?;
         lua.create_string(writer.json)
     };
     cjson.set("encode", lua.create_function(encode)?)?;
+
     let decode = move |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
         decode_budget.charge_copy(text.len())?;
@@ -30,6 +32,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
         if reader.rest().is_empty() { Ok(value) } else { Err(reader.expected("the end")) }
     };
     cjson.set("decode", lua.create_function(decode)?)?;
+
     cjson.set("null", Value::NULL)?;
     Ok(cjson)
 }
@@ -51,13 +54,14 @@ impl<'a> Reader<'a> {
         ))
     }
 
-    /// Skips blanks, and returns what follows them.
+    /// Skips whitespace, and returns the remaining input.
     fn rest(&mut self) -> &'a [u8] {
         let rest = self.text[self.offset..].trim_ascii_start();
         self.offset = self.text.len() - rest.len();
         rest
     }
 
+    /// Consumes `word` if it comes next, and returns whether it did.
     fn skip(&mut self, word: &str) -> bool {
         let is_next = self.rest().starts_with(word.as_bytes());
         self.offset += if is_next { word.len() } else { 0 };
@@ -78,6 +82,7 @@ impl<'a> Reader<'a> {
             Some(b'{') => return self.table(["{", "}"], depth + 1),
             _ => {}
         }
+
         let is_in_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
         let word = &rest[..rest.iter().take_while(is_in_word).count()];
         let value = match str::from_utf8(word).unwrap_or_default() {
@@ -93,6 +98,7 @@ impl<'a> Reader<'a> {
         let table = self.lua.create_table()?;
         let mut count = 0;
         self.expect(open)?;
+
         while !self.skip(close) {
             if count > 0 {
                 self.expect(",")?;
@@ -117,6 +123,7 @@ impl<'a> Reader<'a> {
             if self.text[self.offset - 1] == b'"' {
                 return self.lua.create_string(text).map(Value::String);
             }
+
             let (letter, bytes) = unescape(&self.text[self.offset - 1..])
                 .ok_or_else(|| self.expected("an escape"))?;
             text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
@@ -131,6 +138,8 @@ fn unescape(text: &[u8]) -> Option<(char, usize)> {
     if let Some(nth) = memchr::memchr(*text.get(1)?, b"\"\\/bfnrt") {
         return Some((b"\"\\/\x08\x0c\n\r\t"[nth].into(), 2));
     }
+
+    // A `\uXXXX` escape has six bytes and holds one UTF-16 unit. A surrogate pair needs two.
     let units = text.chunks_exact(6).map_while(|escape| {
         let mut digits =
             escape.strip_prefix(b"\\u")?.iter().map(|byte| char::from(*byte).to_digit(16));
@@ -139,7 +148,8 @@ fn unescape(text: &[u8]) -> Option<(char, usize)> {
     char::decode_utf16(units).next()?.ok().map(|letter| (letter, 6 * letter.len_utf16()))
 }
 
-/// Encodes JSON. Charges as it writes, since a table can reference another table many times.
+/// Encodes Lua values as JSON. It charges the budget while writing, because a small table that
+/// references another table many times can produce a huge output.
 struct Writer<'a> {
     json: Vec<u8>,
     budget: &'a ScriptBudget,
@@ -175,7 +185,8 @@ impl Writer<'_> {
         if !number.is_finite() {
             return Err(mlua::Error::runtime("Cannot serialise number: must not be NaN or Inf"));
         }
-        // At most 14 digits, like the original, so that 0.1 + 0.2 is 0.3.
+        // Round to 14 significant digits, as Redis' cjson does, so that 0.1 + 0.2 is written as
+        // 0.3.
         let rounded = format!("{number:.13e}").parse().unwrap_or(number);
         self.put(jeton_core::reply::format_float(rounded).as_bytes())
     }
@@ -183,6 +194,7 @@ impl Writer<'_> {
     fn text(&mut self, mut rest: &[u8]) -> mlua::Result<()> {
         self.put(b"\"")?;
         let is_escaped = |byte: &u8| matches!(byte, b'"' | b'\\' | b'/' | 0..0x20 | 0x7f);
+
         while let Some(offset) = rest.iter().position(is_escaped) {
             self.budget.spend(1)?;
             self.put(&rest[..offset])?;
@@ -197,6 +209,7 @@ impl Writer<'_> {
             }?;
             rest = &rest[offset + 1..];
         }
+
         self.put(rest)?;
         self.put(b"\"")
     }
@@ -216,6 +229,7 @@ impl Writer<'_> {
             length = length.max(index);
             count += 1;
         }
+
         if length > SPARSE_ARRAY_THRESHOLD && length > count * 2 {
             return Err(mlua::Error::runtime("Cannot serialise table: excessively sparse array"));
         }

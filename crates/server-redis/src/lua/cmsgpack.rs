@@ -13,7 +13,7 @@ pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] = &[
     ("unpack_one", |call| unpack(call, |call| Ok((1, call.count(0)?)))),
     ("unpack_limit", |call| unpack(call, |call| Ok((call.count(0)?, call.count(0)?)))),
 ];
-/// As in Redis, a table that is nested deeper is written as nil.
+/// Maximum nesting of tables when packing. As in Redis, deeper tables are written as nil.
 const WRITTEN_DEPTH_MAX: usize = 16;
 const READ_DEPTH_MAX: usize = 64;
 
@@ -21,6 +21,7 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     if call.remaining() == 0 {
         return Err(call.argument_error("MessagePack pack needs input."));
     }
+
     let mut packer = Packer { bytes: Vec::new(), budget: call.budget };
     while call.remaining() > 0 {
         packer.value(&call.value()?, 0)?;
@@ -28,21 +29,23 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     call.new_text(&packer.bytes)?.into_lua_multi(call.lua)
 }
 
-/// Encodes MessagePack. Charges as it writes, since a table can reference another table many times.
+/// Encodes Lua values as MessagePack. It charges the budget while writing, because a small table
+/// that references another table many times can produce a huge output.
 struct Packer<'a> {
     bytes: Vec<u8>,
     budget: &'a ScriptBudget,
 }
 
 impl Packer<'_> {
-    /// Writes a marker, and the lowest bytes of a number.
+    /// Writes a type marker, followed by the lowest `bytes` bytes of `number` in big-endian order.
     fn put(&mut self, marker: u8, number: u64, bytes: usize) -> mlua::Result<()> {
         self.budget.append(&mut self.bytes, &[marker])?;
         self.budget.append(&mut self.bytes, &number.to_be_bytes()[8 - bytes..])
     }
 
-    /// Writes a length inside the `short` marker if it is below `short_limit`, or else after
-    /// `long`.
+    /// Writes the header of a string, array or map. A length below `short_limit` is stored in the
+    /// low bits of the marker `short`. A larger length follows the marker `long` as 16 bits, or
+    /// `long + 1` as 32 bits.
     fn length(
         &mut self,
         len: usize,
@@ -58,6 +61,7 @@ impl Packer<'_> {
 
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.spend(VALUE_STEPS)?;
+        // Markers: 0xc0 is nil, 0xc2 false and 0xc3 true. 0xa0, 0xd9 and 0xda begin strings.
         match value {
             Value::Boolean(flag) => self.put(0xc2 + u8::from(*flag), 0, 0),
             Value::Integer(number) => self.number(*number as f64),
@@ -76,6 +80,8 @@ impl Packer<'_> {
 
     fn number(&mut self, number: f64) -> mlua::Result<()> {
         let integer = i64::try_from(number as i128).ok().filter(|_| number.fract() == 0.0);
+        // Choose the shortest encoding. A small integer is its own marker. Otherwise 0xcc is
+        // unsigned, 0xd0 signed, 0xca a 32-bit float, and 0xcb a 64-bit float.
         let (marker, integer, bits) = match integer {
             Some(integer @ -32..=127) => return self.put(integer as u8, 0, 0),
             Some(integer @ 0..) => (0xcc, integer, 64 - integer.leading_zeros()),
@@ -85,6 +91,8 @@ impl Packer<'_> {
             }
             None => return self.put(0xcb, number.to_bits(), 8),
         };
+
+        // The markers for integers of 1, 2, 4 and 8 bytes are consecutive.
         let bytes = bits.div_ceil(8).next_power_of_two();
         self.put(marker + bytes.ilog2() as u8, integer.cast_unsigned(), bytes as usize)
     }
@@ -99,10 +107,12 @@ impl Packer<'_> {
             count += 1;
             highest = highest.max(index.unwrap_or(usize::MAX));
         }
+
         if count == highest {
             self.length(count, (0x90, 16), 0xdc)?;
             return (1..=count).try_for_each(|index| self.value(&table.raw_get(index)?, depth));
         }
+
         self.length(count, (0x80, 16), 0xde)?;
         table.pairs::<Value, Value>().try_for_each(|pair| {
             <[_; 2]>::from(pair?).iter().try_for_each(|part| self.value(part, depth))
@@ -120,12 +130,15 @@ fn unpack(
     let data = data.as_bytes();
     let is_all = (count, offset) == (0, 0);
     let rest =
-        data.get(offset..).ok_or_else(|| call.argument_error("the offset is behind the input"))?;
+        data.get(offset..).ok_or_else(|| call.argument_error("the offset is beyond the input"))?;
+
     let mut unpacker = Unpacker { rest, call };
     let mut results = MultiValue::new();
     while !unpacker.rest.is_empty() && (is_all || results.len() < count) {
         call.add_result(&mut results, unpacker.value(0)?)?;
     }
+
+    // A partial unpack first returns the offset of the next value, or -1 at the end.
     match unpacker.rest.len() {
         _ if is_all => {}
         0 => results.push_front(Value::Integer(-1)),
@@ -152,6 +165,8 @@ impl<'a> Unpacker<'a> {
     fn value(&mut self, depth: usize) -> mlua::Result<Value> {
         self.call.budget.spend(VALUE_STEPS)?;
         let marker = self.number(1)?;
+
+        // Read the number that belongs to the marker: a length, or the bits of a numeric value.
         let number = match marker {
             0x80..=0x9f => marker & 15,
             0xa0..=0xbf => marker & 31,
@@ -160,6 +175,7 @@ impl<'a> Unpacker<'a> {
             0xdc..=0xdf => self.number(2 << (marker & 1))?,
             _ => 0,
         };
+
         Ok(match marker {
             ..=0x7f | 0xe0.. => Value::Number((marker as i8).into()),
             0xc0 => Value::Nil,
@@ -168,10 +184,12 @@ impl<'a> Unpacker<'a> {
             0xcb => Value::Number(f64::from_bits(number)),
             0xcc..=0xcf => Value::Number(number as f64),
             0xd0..=0xd3 => {
+                // A signed integer: shift left and back to extend its sign.
                 let unused = 64 - (8 << (marker & 3));
                 Value::Number((number.cast_signed() << unused >> unused) as f64)
             }
             0xa0..=0xbf | 0xd9..=0xdb => self.call.new_text(self.take(number)?)?,
+            // A map or an array with `number` elements.
             0x80..=0x9f | 0xdc..=0xdf if depth < READ_DEPTH_MAX => {
                 let table = self.call.lua.create_table()?;
                 let is_map = !(0x90..0xde).contains(&marker);

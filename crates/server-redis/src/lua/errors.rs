@@ -1,7 +1,8 @@
 //! Passes errors between Rust functions and scripts.
 //!
-//! Every error that Lua catches goes through [`to_script_error`]. So no script survives a spent
-//! budget or an out-of-memory error, or retains a Rust error with its traceback.
+//! Every error that a script catches goes through [`to_script_error`]. This ensures that a script
+//! can't continue after its budget or memory is exhausted, and can't hold on to a Rust error with
+//! its traceback.
 
 use jeton_core::command::RedisError;
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, Table, Value};
@@ -12,18 +13,19 @@ use super::budget::ScriptBudget;
 pub(super) const LIBRARY: &str = "library";
 /// Lua's out-of-memory message.
 const NO_MEMORY: &str = "not enough memory";
-/// Steps that it takes to raise and catch an error.
+/// The steps charged for raising and catching one error.
 const ERROR_STEPS: usize = 200;
 /// The registry key that holds the value of a [`Rethrown`].
 const RETHROWN: &str = "rethrown";
 
-/// Marks a script's error, which may be any Lua value, while it passes through a Rust function.
+/// A placeholder error that carries a script's error through a Rust function. The actual error may
+/// be any Lua value, and waits in Lua's registry.
 #[derive(Debug, thiserror::Error)]
 #[error("an error of the script")]
 struct Rethrown;
 
-/// Converts a caught error to the value that the script sees. Rust errors are not Lua values by
-/// themselves.
+/// Converts a caught error to the value that the script sees: a Rust error becomes a Lua string or
+/// table. Fails if the script's budget or memory is exhausted.
 pub(super) fn to_script_error(
     lua: &Lua,
     budget: &ScriptBudget,
@@ -38,16 +40,19 @@ pub(super) fn to_script_error(
     if is_out_of_memory(error) {
         return Err(budget.exceed_memory());
     }
-    // Charge for the error: it stays outside Lua's memory until collected, and contains names from
-    // the script.
+
+    // Charge for the error's text. It lives outside Lua's memory limit until it is collected, and
+    // its traceback may contain very long names from the script.
     let text = error.to_string();
     budget.charge_copy(text.len())?;
+
     if error.downcast_ref::<Rethrown>().is_some() {
         return lua.named_registry_value(RETHROWN);
     }
     if let Some(error) = error.downcast_ref::<RedisError>() {
         return Ok(Value::Table(error_table(lua, &error.to_string())?));
     }
+
     let text = text.trim_start_matches("runtime error: ").lines().next().unwrap_or_default();
     Ok(Value::String(lua.create_string(text)?))
 }
@@ -62,7 +67,8 @@ pub(super) fn is_out_of_memory(error: &mlua::Error) -> bool {
     }
 }
 
-/// Calls a function of a script through Lua's own `pcall`. The inner error is what it raised.
+/// Calls a script's function through Lua's built-in `pcall`. The inner `Err` is the value that the
+/// function raised. The outer `Err` must stop the script.
 pub(super) fn catch(
     lua: &Lua,
     budget: &ScriptBudget,
@@ -97,6 +103,8 @@ pub(super) fn bad_argument(lua: &Lua, number: usize, reason: &str) -> mlua::Erro
     });
     let (name, is_method) = called.unwrap_or_default();
     let name = name.as_deref().unwrap_or("?");
+
+    // In a method call, `self` doesn't count as an argument.
     let message = match number - usize::from(is_method) {
         0 => format!("calling '{name}' on bad self ({reason})"),
         number => format!("bad argument #{number} to '{name}' ({reason})"),

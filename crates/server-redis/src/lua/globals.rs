@@ -1,22 +1,22 @@
-//! The globals of a script. As in Redis, scripts can't create or replace any, and a name that
-//! doesn't exist is an error: mostly a `local` was forgotten.
+//! Sets up the sandboxed globals of a script. As in Redis, scripts can't create or replace globals.
+//! Reading an undefined global is an error, since it usually means a forgotten `local`.
 //!
-//! The budget is checked before each call of a function, also of one that C code calls, and after a
-//! few instructions. So what matters is how much one call or instruction can do:
+//! The budget is checked every few instructions, and before each function call, including calls
+//! from C code. So the work within a single call or instruction must be bounded:
 //!
 //! | work | is bounded by |
 //! |---|---|
 //! | `..`, `<`, texts as numbers, `...`, `#`, a step of the collector | one pass over the memory |
-//! | `upper`, `lower`, `reverse`, `sub`, `byte`, `dump`, `tonumber`, `error` | the same |
-//! | `next`, `select`, `concat`, `maxn`, a lookup among colliding keys or texts | the same |
+//! | `upper`, `lower`, `reverse`, `sub`, `byte`, `dump`, `tonumber`, `error` | one pass, too |
+//! | `next`, `select`, `concat`, `maxn`, a lookup among colliding keys or texts | one pass, too |
 //! | `foreach`, `foreachi`, `sort`, metamethods | a call for each element |
 //! | `insert`, `remove`, `format`, `char`, `max`, `min` | steps that are charged first |
 //! | `rep`, `unpack`, `pcall`, `xpcall` | their wrappers in `globals.lua` |
 //! | `find`, `match`, `gmatch`, `gsub`, Redis' libraries | our own code, which counts |
 //!
-//! Nothing interrupts Lua while it compiles, or enlarges a table. With keys that were chosen to
-//! collide, both take quadratic time. That costs one of the tenant's own threads, and the client
-//! gets its error in time (`scripts/threads.rs`).
+//! Lua can't be interrupted while it compiles a script or grows a table. Both take quadratic time
+//! if keys were chosen to collide. Such a script blocks only one of its own tenant's threads, and
+//! its client gets a timeout error (see `scripts/threads.rs`).
 
 use std::rc::Rc;
 use std::sync::OnceLock;
@@ -45,7 +45,7 @@ const REMOVED_GLOBALS: [&str; 10] = [
     "coroutine",
     "newproxy",
 ];
-/// Bytes of a text that are read as a number in one step.
+/// The number of bytes charged as one step when Lua parses a string as a number.
 const DIGITS_PER_STEP: usize = 4;
 
 /// Sandboxes Lua's globals, and returns the read-only view that scripts use. Later additions to
@@ -58,10 +58,13 @@ pub(super) fn create_environment(
     for name in REMOVED_GLOBALS {
         globals.set(name, Value::Nil)?;
     }
+
     let pcall = globals.get("pcall")?;
     let (index, bind) = install_wrappers(lua, budget)?;
     let patterns = Patterns { budget: Rc::clone(budget), pcall, index, bind };
     patterns.install(lua, &globals.get("string")?)?;
+
+    // Redis' libraries are created lazily, when a script first reads their global.
     let budget = Rc::clone(budget);
     let load_library = move |lua: &Lua, (globals, name): (Table, LuaString)| {
         let library = read_only(lua, &library(lua, &budget, &name.to_string_lossy())?)?;
@@ -70,14 +73,18 @@ pub(super) fn create_environment(
     let metatable = lua.create_table()?;
     metatable.set("__index", lua.create_function(load_library)?)?;
     globals.set_metatable(Some(metatable))?;
+
     let view = read_only(lua, globals)?;
     globals.set("_G", &view)?;
-    // Each traceback searches the tables in Lua's own globals, and scripts can fill `string`.
+
+    // Give the interpreter itself an empty table of globals. Every traceback searches the tables in
+    // it, and a script could make that slow by filling the `string` table.
     lua.set_globals(lua.create_table()?)?;
     Ok(view)
 }
 
-/// Creates a library on first use. Most scripts need none.
+/// Creates the Redis library with this name, when a script first uses it. Fails for any other name,
+/// which is an undefined global.
 fn library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Table> {
     match name {
         "bit" => bit::library(lua, budget),
@@ -95,16 +102,19 @@ pub(super) fn read_only(lua: &Lua, table: &Table) -> mlua::Result<Table> {
     let refuse = |_: &Lua, (): ()| -> mlua::Result<()> {
         Err(mlua::Error::runtime("Attempt to modify a readonly table"))
     };
+
     let view = lua.create_table()?;
     let metatable = lua.create_table()?;
     metatable.set("__index", table)?;
     metatable.set("__newindex", lua.create_function(refuse)?)?;
+    // Keep scripts from reading or replacing the metatable.
     metatable.set("__metatable", false)?;
     view.set_metatable(Some(metatable))?;
     Ok(view)
 }
 
-/// Runs `globals.lua`, which is compiled once for the process.
+/// Runs `globals.lua`, which wraps built-in functions so that they charge the budget. Returns the
+/// `index` and `bind` functions for [`Patterns`]. The file is compiled only once per process.
 fn install_wrappers(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Function, Function)> {
     static COMPILED: OnceLock<Vec<u8>> = OnceLock::new();
     let compiled = match COMPILED.get() {
@@ -117,6 +127,7 @@ fn install_wrappers(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Funct
             COMPILED.get_or_init(|| compiled)
         }
     };
+
     let spend_budget = Rc::clone(budget);
     let weigh_budget = Rc::clone(budget);
     let error_budget = Rc::clone(budget);
@@ -127,6 +138,7 @@ fn install_wrappers(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Funct
         weigh_budget.spend(values.len() + bytes / DIGITS_PER_STEP)
     };
     let convert_error = move |lua: &Lua, raised| to_script_error(lua, &error_budget, raised);
+
     let spend = lua.create_function(spend)?;
     let weigh = lua.create_function(weigh)?;
     let arguments = (spend, weigh, lua.create_function(convert_error)?);

@@ -1,4 +1,4 @@
-//! Matches the patterns of Lua 5.1, and counts its steps.
+//! Matches Lua 5.1 patterns, and charges the work to the script's budget.
 //!
 //! The matcher backtracks in the same order as Lua, so it finds the same matches, and reports the
 //! same pattern errors at the same point. It also memoizes where a repeated item has failed, so a
@@ -12,9 +12,9 @@ use super::budget::ScriptBudget;
 const CAPTURES_MAX: usize = 32;
 /// Maximum recursion depth. Each capture and repeated item takes stack space.
 const DEPTH_MAX: usize = 1_000;
-/// Steps that are charged at once.
+/// Steps are accumulated up to this number before they are charged to the budget.
 const CHARGE_BATCH_STEPS: usize = 4_096;
-/// Bytes that are compared or searched in one step.
+/// The number of compared or searched bytes that is charged as one step.
 pub(super) const BYTES_PER_STEP: usize = 16;
 
 /// An error that aborts matching.
@@ -52,7 +52,8 @@ pub(super) struct Matcher<'a> {
     captures: Vec<Capture>,
     /// For each repeated item, the text offsets from which matching is known to fail.
     failures: Vec<Range<usize>>,
-    /// Off for patterns with a back reference, whose result also depends on the captures.
+    /// Whether failures are memoized. They aren't for a pattern with a back reference, whose result
+    /// also depends on the captures.
     memoizes: bool,
     depth: usize,
     uncharged: usize,
@@ -85,6 +86,7 @@ impl<'a> Matcher<'a> {
                 break;
             }
         }
+
         self.charge()?;
         Ok(found)
     }
@@ -109,6 +111,7 @@ impl<'a> Matcher<'a> {
         if self.depth == DEPTH_MAX {
             return Err(MatchError::Pattern("pattern too complex"));
         }
+
         self.depth += 1;
         let matched = self.match_items(offset, cursor);
         self.depth -= 1;
@@ -121,6 +124,8 @@ impl<'a> Matcher<'a> {
             self.count(1)?;
             let after =
                 move |bytes: usize| PatternCursor { offset: cursor.offset + bytes, ..cursor };
+            // Match the next item. `end` is the text offset after it, or `None` if it doesn't
+            // match.
             let (end, bytes) = match &pattern[cursor.offset..] {
                 [] => return Ok(Some(offset)),
                 [b'$'] => return Ok((offset == self.text.len()).then_some(offset)),
@@ -156,6 +161,7 @@ impl<'a> Matcher<'a> {
                     }
                 }
             };
+
             let Some(end) = end else { return Ok(None) };
             offset = end;
             cursor = after(bytes);
@@ -175,6 +181,8 @@ impl<'a> Matcher<'a> {
         if failed.start <= from && from < failed.end {
             return Ok(None);
         }
+
+        // Consume as many bytes as possible, but stop before offsets that are known to fail.
         let mut known_end = 0;
         while self.matches_class(end, class)? {
             if end + 1 == failed.start {
@@ -183,6 +191,8 @@ impl<'a> Matcher<'a> {
             }
             end += 1;
         }
+
+        // Backtrack from the longest repetition to the shortest.
         for offset in (from..end + 1).rev() {
             if let Some(end) =
                 self.match_rest(offset, PatternCursor { repeats: next.repeats + 1, ..next })?
@@ -215,6 +225,7 @@ impl<'a> Matcher<'a> {
         self.failures.get(cursor.repeats).cloned().unwrap_or_default()
     }
 
+    /// Memoizes that matching fails from the text offsets in `starts`, and returns "no match".
     fn record_failure(&mut self, cursor: PatternCursor, starts: Range<usize>) -> MatchResult {
         if self.memoizes {
             if self.failures.len() <= cursor.repeats {
@@ -229,6 +240,7 @@ impl<'a> Matcher<'a> {
         if self.captures.len() == CAPTURES_MAX {
             return Err(MatchError::Pattern("too many captures"));
         }
+
         self.captures.push(capture);
         let matched = self.match_rest(offset, next)?;
         if matched.is_none() {
@@ -255,6 +267,7 @@ impl<'a> Matcher<'a> {
         if self.text.get(from) != Some(&open) {
             return Ok(None);
         }
+
         let mut depth = 1_usize;
         for offset in from + 1..self.text.len() {
             self.count(1)?;
@@ -299,7 +312,7 @@ fn class_at(pattern: &[u8]) -> Result<&[u8], MatchError> {
         [b'%'] => Err(MatchError::Pattern("malformed pattern (ends with '%')")),
         [b'%', ..] => Ok(&pattern[..2]),
         [b'[', rest @ ..] => {
-            // The first byte of a set never ends it.
+            // A `]` directly after `[` or `[^` is a member of the set, and doesn't close it.
             let mut offset = if rest.first() == Some(&b'^') { 2 } else { 1 };
             while offset < pattern.len() {
                 offset += if pattern[offset] == b'%' { 2 } else { 1 };
@@ -354,5 +367,6 @@ fn is_in_named_class(byte: u8, letter: u8) -> bool {
         b'z' => byte == 0,
         _ => return letter == byte,
     };
+    // An uppercase letter selects the complement of the class.
     is_member == letter.is_ascii_lowercase()
 }

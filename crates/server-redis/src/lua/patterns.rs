@@ -17,16 +17,16 @@ const SPECIALS: &[u8] = b"^$*+?.([%-";
 /// State shared by the pattern functions.
 pub(super) struct Patterns {
     pub(super) budget: Rc<ScriptBudget>,
-    /// Lua's own `pcall`.
+    /// Lua's built-in `pcall`, without the sandbox's wrapper.
     pub(super) pcall: Function,
-    /// `function(table, key) return table[key] end`.
+    /// A Lua function that looks up a key in a table: `function(table, key) return table[key] end`.
     pub(super) index: Function,
     /// Binds two arguments to a function, and returns the closure.
     pub(super) bind: Function,
 }
 
 impl Patterns {
-    /// Replaces Lua's functions in its table `string`.
+    /// Replaces the built-in pattern functions in Lua's `string` table.
     pub(super) fn install(self, lua: &Lua, strings: &Table) -> mlua::Result<()> {
         type Search = fn(&Patterns, &Lua, &Arguments<'_>) -> mlua::Result<MultiValue>;
         let functions: [(&str, Search); 4] = [
@@ -35,24 +35,30 @@ impl Patterns {
             ("gmatch", Self::gmatch),
             ("gsub", Self::gsub),
         ];
+
         let patterns = Rc::new(self);
         for (name, search) in functions {
             let patterns = Rc::clone(&patterns);
             let call = move |lua: &Lua, values| search(&patterns, lua, &Arguments { lua, values });
             strings.set(name, lua.create_function(call)?)?;
         }
-        // An old name of `gmatch`.
+
+        // Remove `gfind`, an old alias that would still call the built-in `gmatch`.
         strings.set("gfind", Value::Nil)
     }
 
+    /// Implements `string.find` if `is_find` is set, and `string.match` otherwise.
     fn search(&self, lua: &Lua, args: &Arguments<'_>, is_find: bool) -> mlua::Result<MultiValue> {
         let text = args.text(1)?;
         let pattern = args.text(2)?;
         let text = &*text.as_bytes();
         let pattern = &*pattern.as_bytes();
+
+        // Lua's positions start at 1, and negative positions count from the end.
         let first = args.integer(3)?.unwrap_or(1);
         let len = text.len() as i64;
         let from = if first < 0 { first + len } else { first - 1 }.clamp(0, len) as usize;
+
         let is_plain = || {
             args.values.get(3).is_some_and(is_true)
                 || !pattern
@@ -71,11 +77,13 @@ impl Patterns {
                 None => Value::Nil.into_lua_multi(lua),
             };
         }
+
         let (pattern, is_anchored) = without_anchor(pattern);
         let mut matcher = Matcher::new(text, pattern, &self.budget);
         let Some(found) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
             return Value::Nil.into_lua_multi(lua);
         };
+
         if !is_find {
             return found.values(&self.budget, found.captures.len().max(1));
         }
@@ -84,12 +92,14 @@ impl Patterns {
     }
 
     fn gmatch(&self, lua: &Lua, args: &Arguments<'_>) -> mlua::Result<MultiValue> {
-        // Rust can refer to only a few thousand values of Lua, and closures are freed late. So
-        // Lua keeps the text and the pattern.
+        // The text and pattern are bound to the iterator in Lua, instead of being captured by the
+        // Rust closure. Rust can hold only a few thousand references to Lua values, and closures
+        // are only freed by garbage collection.
         let text = args.text(1)?;
         let pattern = args.text(2)?;
         let budget = Rc::clone(&self.budget);
         let from = Cell::new(0);
+
         let next = move |lua: &Lua, (text, pattern): (LuaString, LuaString)| {
             let text = &*text.as_bytes();
             let pattern = &*pattern.as_bytes();
@@ -97,9 +107,11 @@ impl Patterns {
             let Some(found) = Match::next(lua, &mut matcher, text, from.get(), false)? else {
                 return Ok(MultiValue::new());
             };
+            // After an empty match, advance by one byte to avoid an endless loop.
             from.set(found.range.end + usize::from(found.range.is_empty()));
             found.values(&budget, found.captures.len().max(1))
         };
+
         self.bind.call((lua.create_function(next)?, text, pattern))
     }
 
@@ -108,7 +120,8 @@ impl Patterns {
         let pattern = args.text(2)?;
         let text = &*text.as_bytes();
         let pattern = &*pattern.as_bytes();
-        // Lua cuts the number to 32 bits.
+
+        // Like Lua, truncate the maximum number of replacements to 32 bits.
         let count_max = args.integer(4)?.map_or(i32::MAX, |max| max as i32);
         let replacement = match args.values.get(2) {
             Some(replacement @ (Value::Function(_) | Value::Table(_))) => replacement.clone(),
@@ -117,12 +130,14 @@ impl Patterns {
             }
             _ => return Err(bad_argument(lua, 3, "string/function/table expected")),
         };
+
         let (pattern, is_anchored) = without_anchor(pattern);
         let mut matcher = Matcher::new(text, pattern, &self.budget);
         let mut result = Vec::new();
         let mut count = 0;
         let mut copied = 0;
         let mut from = 0;
+
         while count < count_max && (count == 0 || !is_anchored) {
             let Some(found) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
                 break;
@@ -133,6 +148,7 @@ impl Patterns {
             copied = found.range.end;
             from = copied + usize::from(found.range.is_empty());
         }
+
         self.budget.append(&mut result, &text[copied..])?;
         (lua.create_string(result)?, count).into_lua_multi(lua)
     }
@@ -156,11 +172,14 @@ impl Patterns {
             _ => (replacement, found.values(budget, found.captures.len().max(1))?)
                 .into_lua_multi(lua),
         };
+
         let value =
             catch(lua, budget, &self.pcall, call?)?.map_err(|raised| rethrow(lua, raised))?;
+        // A replacement of `nil` or `false` keeps the matched text.
         if !is_true(&value) {
             return budget.append(result, &found.text[found.range.clone()]);
         }
+
         let kind = type_name(Some(&value));
         match lua.coerce_string(value)? {
             Some(text) => budget.append(result, &text.as_bytes()),
@@ -179,7 +198,8 @@ impl Patterns {
         while let Some(offset) = memchr::memchr(b'%', rest) {
             budget.spend(1)?;
             budget.append(result, &rest[..offset])?;
-            // After a last `%`, Lua reads the zero that ends its string.
+            // A `%` at the end of the template yields a zero byte, because Lua reads the string's
+            // terminator there.
             match rest.get(offset + 1).copied().unwrap_or(0) {
                 b'0' => budget.append(result, &found.text[found.range.clone()]),
                 digit @ b'1'..=b'9' => match found.capture(usize::from(digit - b'1'))? {
@@ -204,7 +224,7 @@ struct Match<'a> {
     captures: &'a [Capture],
 }
 
-/// A capture as a script gets it.
+/// The value of a capture that is returned to the script. Positions start at 1.
 enum CaptureValue<'a> {
     Text(&'a [u8]),
     Position(usize),

@@ -1,5 +1,5 @@
-//! `struct`, the library with which scripts pack numbers and texts into bytes. Sizes and the order
-//! of bytes are those of Redis on x86-64, whatever machine a node runs on.
+//! The Lua `struct` library, which packs numbers and strings into bytes. On every platform, it uses
+//! the type sizes and default byte order of Redis on x86-64.
 
 use mlua::{IntoLuaMulti as _, MultiValue, Value};
 
@@ -18,7 +18,7 @@ struct Layout<'a> {
     alignment: usize,
 }
 
-/// One value in a format.
+/// One item of a format string, such as `i4`.
 struct LayoutItem {
     letter: u8,
     /// The item's size, or 0 if it depends on the value.
@@ -33,6 +33,7 @@ impl<'a> Layout<'a> {
         Ok(Self { rest: format, is_big_endian: false, alignment: 1 })
     }
 
+    /// Parses the optional number after a format letter. Returns `None` if it is too large.
     fn number_or(&mut self, default: usize) -> Option<usize> {
         let count = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let digits = str::from_utf8(self.rest.split_off(..count)?).ok()?;
@@ -70,6 +71,7 @@ impl<'a> Layout<'a> {
                 b'c' => self.number_or(1),
                 _ => None,
             };
+
             let bytes = bytes.ok_or_else(invalid_option)?;
             let unit = if letter == b'c' { 1 } else { bytes.clamp(1, self.alignment) };
             let padding = (unit - (offset & (unit - 1))) & (unit - 1);
@@ -91,6 +93,7 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let format = call.text()?.as_bytes().to_vec();
     let mut packed = Vec::new();
     let mut layout = Layout::new(&format, call)?;
+
     while let Some(LayoutItem { letter, bytes, padding }) = layout.next(packed.len(), call)? {
         call.budget.append(&mut packed, &[0; INTEGER_BYTES_MAX][..padding])?;
         let part = match letter {
@@ -113,6 +116,7 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
         };
         call.budget.append(&mut packed, &part)?;
     }
+
     call.new_text(&packed)?.into_lua_multi(call.lua)
 }
 
@@ -122,13 +126,16 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let mut offset = call.count(1)? - 1;
     let format = format.as_bytes();
     let data = data.as_bytes();
+
     let mut results = MultiValue::new();
     let mut layout = Layout::new(&format, call)?;
     let too_short = || bad_argument(call.lua, 2, "data string too short");
+
     while let Some(LayoutItem { letter, bytes, padding }) = layout.next(offset, call)? {
         let rest = data.get(offset.saturating_add(padding)..).ok_or_else(too_short)?;
         let bytes = match (letter, bytes) {
             (b's', _) => memchr::memchr(0, rest).map_or(usize::MAX, |end| end + 1),
+            // `c0` takes its length from the previously unpacked value.
             (b'c', 0) => match call.lua.coerce_number(results.pop_back().unwrap_or_default())? {
                 Some(size @ 0.0..) => size as usize,
                 _ => return Err(caller_error(call.lua, "format 'c0' needs a previous size")),
@@ -137,6 +144,7 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
         };
         let part = rest.get(..bytes).ok_or_else(too_short)?;
         offset += padding + bytes;
+
         let value = match letter {
             b'x' => continue,
             b's' => call.new_text(&part[..bytes - 1])?,
@@ -145,6 +153,8 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
         };
         call.add_result(&mut results, value)?;
     }
+
+    // The last result is the position of the first unread byte, counted from 1.
     results.push_back(Value::Number(offset as f64 + 1.0));
     Ok(results)
 }
@@ -155,6 +165,7 @@ fn number(letter: u8, little_endian: &[u8]) -> f64 {
     match letter {
         b'f' => f32::from_bits(bits as u32).into(),
         b'd' => f64::from_bits(bits),
+        // Lowercase letters are signed integers: shift left and back to extend the sign.
         b'a'..=b'z' => (bits.cast_signed() << unused >> unused) as f64,
         _ => bits as f64,
     }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::*;
 
-/// Long enough that only counted work stops a script, even on a slow machine.
+/// A CPU time limit that no test reaches, even on a slow machine. Only the step and byte limits can
+/// then stop a script.
 const AMPLE_TIME: Duration = Duration::from_secs(600);
 
 fn interpreter(budget: &Rc<ScriptBudget>) -> Interpreter {
@@ -101,6 +102,7 @@ fn cjson_encodes_and_decodes() {
     ] {
         assert_eq!(run(text), json, "{text}");
     }
+
     for (text, expected) in [
         ("return cjson.decode('{')", "invalid JSON"),
         ("return cjson.decode('1 2')", "invalid JSON"),
@@ -112,7 +114,8 @@ fn cjson_encodes_and_decodes() {
     }
 }
 
-/// A text of 4 MiB, and a table that contains it a hundred times.
+/// Lua code that defines `s`, a string of 4 MiB, and `t`, a table that contains `s` a hundred
+/// times.
 const LARGE: &str = "local s, t = ('0'):rep(1024):rep(4096), {} for i = 1, 100 do t[i] = s end ";
 
 /// Returns Lua code for a table with 30 elements and a length of half a billion.
@@ -162,13 +165,17 @@ fn time_limit_promptly_stops_uncounted_work() {
         (b'a', "s:upper()"),
         (b'a', "s:reverse()"),
     ] {
-        // Each takes milliseconds, and all together are fewer than a thousand instructions.
+        // Each operation takes milliseconds, but all repetitions together are fewer than a thousand
+        // instructions.
         let all = format!("{work}; ").repeat(150);
         let text = format!("local s, list, n = ARGV[1], table {all} list.is_done = true");
+
         let budget = Rc::new(ScriptBudget::with_limits(usize::MAX, Duration::from_millis(10)));
         let interpreter = interpreter(&budget);
         interpreter.run(&Script { args: vec![vec![byte; 3 << 20].into()], ..script(&text) });
         assert_eq!(budget.refusal().and_then(RedisError::limit), Some("SCRIPT_TIME_MAX"), "{work}");
+
+        // The script must have been stopped before its last statement.
         interpreter.lua.remove_hook();
         let list: Table = interpreter.globals.raw_get("table").unwrap();
         assert!(!list.raw_get::<bool>("is_done").unwrap(), "{work}");
@@ -182,6 +189,7 @@ fn byte_limits_stop_script_despite_pcall() {
         "local t = {{}} function t.{name}() redis.call() end \
          for _ = 1, 200 do pcall(function() t.{name}() end) end"
     );
+
     for (text, limit) in [
         ("pcall(string.rep, s, 9)", "SCRIPT_MEMORY_BYTES_MAX"),
         ("pcall(function() return s .. s .. s .. s end)", "SCRIPT_MEMORY_BYTES_MAX"),
@@ -203,10 +211,14 @@ fn byte_limits_stop_script_despite_pcall() {
 fn interpreter_shares_budget_and_caches_compiled_scripts() {
     let budget = Rc::new(ScriptBudget::with_limits(200_000, AMPLE_TIME));
     let interpreter = interpreter(&budget);
+
+    // Compiling this script costs half of the budget, so repeating it works only if it is cached.
     let long = script(&format!("return 1 --{}", "-".repeat(100_000)));
     for _ in 0..100 {
         assert_eq!(interpreter.run(&long), RedisAnswer::Int(1));
     }
+
+    // The remaining budget is enough for one run of this loop, but not for two.
     let half = script("for _ = 1, 60000 do end");
     assert_eq!(interpreter.run(&half), RedisAnswer::Nil);
     interpreter.run(&half);
@@ -221,10 +233,13 @@ fn budget_can_run_out_at_any_step() {
                 pcall(string.gsub, 'a', '.', error) redis.error_reply(redis.sha1hex('a')) \
                 return {(cjson.encode(t):gsub('%d', {})), redis.call('echo', 'a')}";
     let full_reply = run(text);
+
+    // Raise the limit until the script completes. Each earlier run must report the step limit.
     let mut steps = 0;
     while run_with_limits(steps, AMPLE_TIME, text) == "SCRIPT_STEPS_MAX" {
         steps += BUDGET_CHECK_INTERVAL as usize;
     }
+
     assert!(full_reply.starts_with("List") && steps > 1_000, "{full_reply} after {steps}");
     assert_eq!(run_with_limits(steps, AMPLE_TIME, text), full_reply);
 }
@@ -259,9 +274,11 @@ fn patterns_behave_as_those_of_lua() {
         let text = include_str!("random_patterns.lua").replace("SEED", &(seed * 7_919).to_string());
         let lua = Lua::new();
         let expected: Vec<LuaString> = lua.load(&text).set_name(CHUNK_NAME).call(()).unwrap();
+
         let budget = Rc::new(ScriptBudget::with_limits(usize::MAX, AMPLE_TIME));
         let reply = interpreter(&budget).run(&script(&text));
         let RedisAnswer::List(found) = reply else { panic!("seed {seed}: {reply:?}") };
+
         assert_eq!(found.len(), expected.len());
         for (found, expected) in found.iter().zip(expected) {
             let expected = RedisAnswer::Text(expected.as_bytes().to_vec().into());

@@ -9,7 +9,7 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value};
 use super::budget::ScriptBudget;
 use super::errors::error_table;
 
-/// Steps for one value that enters or leaves Lua.
+/// The steps charged for each value that is passed into or out of Lua.
 pub(super) const VALUE_STEPS: usize = 16;
 /// Maximum argument bytes of one command that a script calls.
 const SCRIPT_COMMAND_BYTES_MAX: usize = 2 << 20;
@@ -27,8 +27,10 @@ pub(super) fn to_arguments(
         let detail = format!("calls a command with more than {SCRIPT_COMMAND_BYTES_MAX} bytes");
         return Err(budget.exceed("SCRIPT_COMMAND_BYTES_MAX", &detail));
     }
+
     budget.charge_copy(bytes)?;
     budget.spend(values.len() * VALUE_STEPS)?;
+
     let word = |value: &Value| match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Some(number.to_string().into()),
@@ -52,6 +54,7 @@ pub(super) fn to_table(lua: &Lua, budget: &ScriptBudget, texts: &[Bytes]) -> mlu
 /// Converts a command's reply to a Lua value.
 pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisAnswer) -> mlua::Result<Value> {
     budget.spend(VALUE_STEPS)?;
+
     let text = |text: &[u8]| {
         budget.charge_copy(text.len())?;
         lua.create_string(text).map(Value::String)
@@ -64,6 +67,7 @@ pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisAnswer) -> m
         }
         Ok(Value::Table(table))
     };
+
     match reply {
         RedisAnswer::Ok => status("OK"),
         RedisAnswer::Word(word) => status(word),
@@ -94,9 +98,10 @@ pub(super) fn to_reply(
 ) -> mlua::Result<RedisAnswer> {
     budget.spend(VALUE_STEPS)?;
     budget.charge_reply(size_of::<RedisAnswer>())?;
+
     Ok(match value {
         Value::Integer(number) => RedisAnswer::Int(*number),
-        // Fractions are cut off, as in Redis.
+        // As in Redis, a number is truncated to an integer.
         Value::Number(number) => RedisAnswer::Int(*number as i64),
         Value::String(text) => {
             budget.charge_reply(text.as_bytes().len())?;
@@ -113,8 +118,9 @@ pub(super) fn to_reply(
             if let Some(typed) = typed_reply(budget, table, depth + 1)? {
                 return Ok(typed);
             }
+
             let mut replies = Vec::new();
-            // Up to the first hole.
+            // As in Redis, the array ends at the first nil.
             for index in 1.. {
                 match table.raw_get::<Value>(index)? {
                     Value::Nil => break,

@@ -1,11 +1,12 @@
 //! Runs the jobs of several clients over one draft of keys.
 //!
-//! The limits of a draft and of an entry hold for a whole batch. So only the first job may use them
-//! up. A later one stays in the batch only if the batch is still small afterwards. Otherwise it is
-//! undone, and becomes the first of the next batch.
+//! The size and work limits of a draft and of a log entry apply to the whole batch. To keep a job
+//! from failing because of other jobs, only the first job may reach these limits. A later job stays
+//! in the batch only if the batch is still small afterwards. Otherwise its result is discarded, and
+//! it runs again as the first job of the next batch.
 //!
-//! A draft is never copied or undone. The batch ends with a job that fails, and what that job has
-//! done to the draft becomes neither a step nor a guard.
+//! A draft is never copied or rolled back. So the batch ends at the first job that fails or is
+//! discarded, and that job's reads and writes are left out of the log entry.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -30,13 +31,16 @@ use crate::lua::{CommandCallback, Interpreter, SLOW_SCRIPT_THRESHOLD, ScriptBudg
 use crate::proposal::{GuardedResult, random};
 use crate::time::{time_reply, unique_micros};
 
-/// Bytes of the commands by which scripts change keys. A command of the largest size fits.
+/// Maximum encoded size of a batch's write commands. It allows one command of the maximum request
+/// size.
 const SCRIPT_WRITTEN_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
-/// Size limit of a small batch: for its steps with its guards, and for its steps' replies.
+/// A batch counts as small, and may take more jobs, up to this many bytes. The limit applies
+/// separately to its steps plus guards, and to the replies of its steps.
 const SMALL_BATCH_BYTES: usize = 64 * 1024;
-/// With this many bytes of replies, a batch takes no more jobs.
+/// A batch takes no more jobs once the replies to its clients reach this many bytes.
 const BATCH_REPLY_BYTES_MAX: usize = 1 << 20;
-/// CPU time per job that is not charged to the tenant, as for any other request.
+/// The CPU time per job that is not charged to the tenant, because ordinary requests aren't charged
+/// either.
 const FREE_CPU_TIME: Duration = Duration::from_millis(1);
 
 /// The outcome of running a batch.
@@ -49,9 +53,10 @@ pub(super) struct Batch {
     pub(super) steps: Vec<RedisCommand>,
     /// Processor time that the tenant is charged for.
     pub(super) time: Duration,
-    /// Refusals for size that scripts have received, and not passed on.
+    /// Size-limit errors that scripts caught instead of returning them. They still count in the
+    /// metrics.
     pub(super) swallowed: Vec<RedisError>,
-    /// A collection has changed while its pages were read, so the jobs must run again.
+    /// Whether a collection changed while its pages were being read. The jobs must then run again.
     pub(super) is_torn: bool,
 }
 
@@ -59,13 +64,15 @@ pub(super) struct Batch {
 struct BatchState {
     draft: Draft<'static>,
     steps: Vec<RedisCommand>,
-    /// The encoded size of `steps`. `reply_bytes` is the size of their replies.
+    /// The encoded size of `steps`, in bytes.
     written_bytes: usize,
+    /// The size of the replies of `steps`, in bytes.
     reply_bytes: usize,
     /// Whether a limit of the draft or of the entry was reached.
     is_full: bool,
     read_only: bool,
-    /// The `TIME` that the current script has received, in microseconds.
+    /// The result of the current script's first `TIME` call, in microseconds. Later calls return
+    /// the same value.
     time: Option<u64>,
     /// The last size refusal that the current script has received.
     refusal: Option<RedisError>,
@@ -74,38 +81,48 @@ struct BatchState {
 }
 
 impl Batch {
-    /// Runs jobs in order.
+    /// Runs jobs in order over `draft`, until a job fails or the batch is full.
     pub(super) fn run(draft: Draft<'static>, jobs: &[Arc<Job>]) -> Self {
         let state = Rc::new(RefCell::new(BatchState::new(draft)));
         let mut batch = Self::default();
         let mut step_count = 0;
         let started = thread_time();
+
         for job in jobs {
             let budget = Rc::new(ScriptBudget::new(job.disconnect.clone()));
             let result = run_job(&state, job, &budget);
             batch.time += budget.time().saturating_sub(FREE_CPU_TIME);
+
             let mut state = state.borrow_mut();
             let is_first = batch.replies.is_empty();
             let replies = match (budget.refusal(), result) {
                 (None, Ok(replies)) => replies,
+                // Earlier jobs used part of the limit, so this job gets another chance in the next
+                // batch.
                 _ if state.is_full && !is_first => break,
                 (refusal, _) => {
                     batch.replies.push(Err(refusal.cloned().unwrap_or_else(super::not_run_error)));
                     break;
                 }
             };
+
             let guards = state.draft.guards();
             let is_small = state.is_small(&guards);
             if !is_small && !is_first {
                 break;
             }
+
             batch.replies.push(Ok(replies));
             batch.reply_bytes += budget.reply_bytes();
             batch.guards = guards;
             batch.swallowed.append(&mut state.swallowed);
-            // Callers that wait for a lock try to create it again and again.
+
+            // Drop the steps if they changed nothing, to save a log entry. This is common when
+            // clients repeatedly try to take a lock that is held.
             step_count = if state.draft.is_unchanged() { 0 } else { state.steps.len() };
-            // A late save in the entry of its logout would hide that logout.
+
+            // End the batch after a possible logout. If a later job saved the session again in the
+            // same log entry, the logout would go unnoticed.
             if state.draft.may_close_a_name() {
                 break;
             }
@@ -116,6 +133,8 @@ impl Batch {
                 break;
             }
         }
+
+        // Leave out the steps of a job that failed or was discarded.
         batch.steps = std::mem::take(&mut state.borrow_mut().steps);
         batch.steps.truncate(step_count);
         batch
@@ -131,11 +150,13 @@ fn run_job(
     if !state.borrow_mut().guards_hold(&job.guards, budget)? {
         return Ok(None);
     }
+
     let callback_state = Rc::clone(state);
     let callback_budget = Rc::clone(budget);
     let commands: CommandCallback =
         Rc::new(move |words| callback_state.borrow_mut().call(words, &callback_budget));
     let interpreter = Interpreter::new(budget, &commands)?;
+
     let mut replies = Vec::with_capacity(job.items.len());
     for item in &job.items {
         budget.spend(1)?;
@@ -149,7 +170,8 @@ fn run_job(
             Item::Script(script) => {
                 state.borrow_mut().begin(script.only_reads);
                 let reply = interpreter.run(script);
-                // Restore the limit's name, which a refusal loses when a script returns it.
+                // An error that passes through Lua keeps only its text. If the script returned the
+                // refusal that it received, restore the original, which names the limit.
                 let mut state = state.borrow_mut();
                 match (reply, state.refusal.take()) {
                     (RedisAnswer::Error(RedisError::Said(message)), Some(refusal))
@@ -195,7 +217,7 @@ impl BatchState {
         self.refusal = None;
     }
 
-    /// Whether an entry with all steps so far is far from every limit.
+    /// Returns whether the batch so far is well below the size and work limits of a log entry.
     fn is_small(&self, guards: &[RedisKeyGuard]) -> bool {
         let guard_bytes: usize = guards.iter().map(|guard| guard.name.len() + 16).sum();
         (self.written_bytes + guard_bytes).max(self.reply_bytes) <= SMALL_BATCH_BYTES
@@ -209,7 +231,8 @@ impl BatchState {
     ) -> mlua::Result<bool> {
         let guards_hold =
             self.draft.guards_hold(guards).map_err(|error| abort_job(budget, &error))?;
-        // With a spent budget, the draft has not checked all guards.
+        // If the draft's work budget ran out, not all guards were checked, so the result can't be
+        // trusted.
         self.is_full = self.draft.budget().is_spent();
         if self.is_full { Err(budget.refuse(RedisError::TooCostly)) } else { Ok(guards_hold) }
     }
@@ -252,6 +275,7 @@ impl BatchState {
             let detail = format!("changes keys by more than {SCRIPT_WRITTEN_BYTES_MAX} bytes");
             return Err(budget.exceed("SCRIPT_WRITTEN_BYTES_MAX", &detail));
         }
+
         self.steps.push(command.clone());
         Ok(())
     }
@@ -276,6 +300,7 @@ impl BatchState {
                 }
             });
         };
+
         if !spec.accepts_arity(words.len()) {
             let message = format!(
                 "ERR Wrong number of args calling Redis command from script: '{name}' had {}",
@@ -287,6 +312,7 @@ impl BatchState {
             let message = "ERR Write commands are not allowed from read-only scripts.";
             return Ok(RedisError::new(message).into());
         }
+
         match spec.parse(&words[1..], random()) {
             // A flush must be audited with its caller, so scripts can't run one.
             Ok(command) if command.flushes() => {
@@ -375,9 +401,12 @@ mod tests {
             "for i = 1, 100 do redis.call('GET', ('k'):rep(1000) .. i) end",
             "redis.call('SETRANGE', 0, 250000, 'x') for i = 1, 9 do redis.call('COPY', 0, i) end",
         ] {
+            // After a small job, the large job is deferred to the next batch.
             let before = run(&[SMALL, large, SMALL]);
             assert_eq!((limits(&before), before.steps.len()), (vec![None], 1), "{large}");
             assert_eq!(before.guards.len(), 1);
+
+            // If the large job comes first, it runs, and ends the batch.
             assert_eq!(limits(&run(&[large, SMALL])), [None], "{large}");
         }
     }
@@ -398,6 +427,7 @@ mod tests {
         ] {
             let before = run(&[SMALL, costly]);
             assert_eq!((limits(&before), before.steps.len()), (vec![None], 1), "{costly}");
+
             let alone = run(&[costly, SMALL]);
             assert_eq!(limits(&alone), [Some(limit)]);
             assert!(alone.steps.is_empty() && alone.guards.is_empty());
@@ -408,7 +438,7 @@ mod tests {
     fn refusal_returned_by_script_keeps_limit_name() {
         for call in ["call", "pcall"] {
             let batch = run(&[&format!("return redis.{call}('SETRANGE', 'a', 300000, 'x')")]);
-            let Ok(Some(replies)) = &batch.replies[0] else { panic!("{call} has no answer") };
+            let Ok(Some(replies)) = &batch.replies[0] else { panic!("{call} has no reply") };
             let RedisAnswer::Error(error) = &replies[0] else { panic!("{replies:?}") };
             assert_eq!(error.limit(), Some("KEY_VALUE_BYTES_MAX"));
         }

@@ -1,7 +1,7 @@
 //! An LRU cache of script sources, by tenant and digest.
 //!
-//! When the cache is full, it evicts the least recently used script of the largest tenant. Clients
-//! then send that script again.
+//! When the cache is full, it evicts the least recently used script of the tenant with the most
+//! cached bytes. A client then gets `NOSCRIPT`, and sends the script again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use jeton_core::ids::TenantId;
 const TENANT_SCRIPTS_MAX: usize = 1_000;
 /// Maximum cached bytes per tenant.
 const TENANT_BYTES_MAX: usize = 16 << 20;
-/// Bytes of the scripts of all tenants.
+/// Maximum cached bytes for all tenants together.
 const BYTES_MAX: usize = 64 << 20;
-/// Bytes that a script takes besides its text.
+/// The estimated memory use of a cache entry, not counting the script's source.
 const ENTRY_BYTES: usize = 256;
 
 /// The texts of each tenant's scripts, by their digest.
@@ -59,6 +59,7 @@ impl ScriptCache {
         if let Some(cached) = self.get(tenant, digest) {
             return cached;
         }
+
         self.use_counter += 1;
         let last_use = self.use_counter;
         let text = Bytes::copy_from_slice(text);
@@ -70,6 +71,7 @@ impl ScriptCache {
                 scripts.evict_oldest();
             }
         });
+
         while self.bytes > BYTES_MAX
             && let Some((_, largest)) = self.by_bytes.last().cloned()
         {
@@ -82,11 +84,14 @@ impl ScriptCache {
         self.change(tenant, |scripts| *scripts = TenantScripts::default());
     }
 
+    /// Applies `change` to a tenant's scripts, and updates the byte counts.
     fn change(&mut self, tenant: &TenantId, change: impl FnOnce(&mut TenantScripts)) {
         let mut scripts = self.tenants.remove(tenant).unwrap_or_default();
         self.by_bytes.remove(&(scripts.bytes, tenant.clone()));
         self.bytes -= scripts.bytes;
+
         change(&mut scripts);
+
         if scripts.bytes > 0 {
             self.bytes += scripts.bytes;
             self.by_bytes.insert((scripts.bytes, tenant.clone()));
@@ -112,6 +117,7 @@ mod tests {
             cache.put(&tenant(number), &"large".into(), &large);
             assert!(cache.bytes <= BYTES_MAX);
         }
+
         assert_eq!(cache.bytes, cache.tenants.values().map(|scripts| scripts.bytes).sum::<usize>());
         assert_eq!(cache.get(&tenant(0), "lock").unwrap(), "return 1");
         assert_eq!(cache.get(&tenant(1), "lock"), None);
@@ -122,9 +128,12 @@ mod tests {
         let mut cache = ScriptCache::default();
         for number in 0..=TENANT_SCRIPTS_MAX {
             cache.put(&tenant(0), &number.to_string().into(), b"return 1");
+            // Keep using script 0, so that script 1 becomes the least recently used.
             assert!(cache.get(&tenant(0), "0").is_some());
         }
+
         assert!(cache.get(&tenant(0), "1").is_none() && cache.get(&tenant(0), "2").is_some());
+
         cache.flush(&tenant(0));
         assert_eq!((cache.bytes, cache.tenants.len(), cache.by_bytes.len()), (0, 0, 0));
     }

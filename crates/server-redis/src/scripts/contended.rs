@@ -1,4 +1,5 @@
-//! The keys that other regions have lately changed while a script ran here.
+//! Tracks contended keys: keys that were recently changed from another region while a script ran on
+//! this node. Scripts on these keys are relayed to the leader.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,10 +12,11 @@ use super::QueueKey;
 /// How long a key counts as contended. Afterwards its scripts run locally again, which is faster
 /// without a conflict.
 const CONTENTION_TTL: Duration = Duration::from_secs(30);
-/// Keys that are remembered. Forgetting one costs a round trip.
+/// Maximum number of tracked keys. Forgetting a key is harmless: it costs one more round trip to
+/// detect the conflict again.
 const KEYS_MAX: usize = 1_024;
 
-/// When each key was found contended.
+/// The contended keys, each with the time of its last conflict.
 #[derive(Default)]
 pub(super) struct ContendedKeys(Mutex<HashMap<QueueKey, Instant>>);
 

@@ -27,14 +27,15 @@ use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, level, propose};
 
 /// Wall-clock timeout for a script thread, which may get little CPU time on a busy machine.
 const THREAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Stack size for nested calls through Lua's C code, up to Lua's own limit of 200.
+/// The stack size of a script thread. It is enough for Lua's limit of 200 nested C calls.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
 /// Maximum jobs per log entry.
 const BATCH_JOBS_MAX: usize = 256;
-/// A node that has not caught up for longer may not know the cluster's time.
+/// The local estimate of the cluster's time is used only if this node has caught up with the leader
+/// within this duration.
 const TIME_STALENESS_MAX: Duration = Duration::from_secs(2);
 
-/// This node's rows, for a draft.
+/// Gives a draft read access to the keys in this node's state.
 struct NodeKeys {
     node: Node,
     tenant: TenantId,
@@ -50,7 +51,8 @@ impl KeySource for NodeKeys {
         let found = self.node.query(|rows, meta| {
             redis::find(rows, self.now.max(meta.clock), &self.tenant, self.db, name)
         })?;
-        // Without the tenant, the entry is refused.
+        // Treat the key as absent if the tenant doesn't exist. The batch's log entry will be
+        // refused in that case.
         Ok(found.unwrap_or_default())
     }
 
@@ -75,18 +77,20 @@ pub(super) struct KeyWorker {
 }
 
 impl KeyWorker {
+    /// Runs batches until the key's queue is empty, and sends the results to the connections.
     pub(super) async fn drain_queue(self) {
         while let Some((jobs, may_relay)) = self.next_jobs() {
             let results = self.run_batch(&jobs, may_relay).await;
             let mut results =
                 results.unwrap_or_else(|error| vec![Err(error); jobs.len()]).into_iter();
+
             let mut waiting = self.scripts.waiting.lock();
             let Some(waiting) = waiting.get_mut(&self.queue_key) else { return };
             let reschedules_all = results.len() == 0;
             while (reschedules_all || results.len() > 0)
                 && let Some(next) = waiting.pop_front()
             {
-                // The client may have gone.
+                // Ignore a send error: the client may have disconnected.
                 let _ = next.results.send(results.by_ref().take(next.jobs.len()).collect());
             }
         }
@@ -101,20 +105,26 @@ impl KeyWorker {
         while let Some(expired) = waiting.pop_front_if(|first| first.jobs[0].deadline <= now) {
             let _ = expired.results.send(vec![Err(queue_timeout_error())]);
         }
+
         let Some(first) = waiting.front() else {
             queues.remove(&self.queue_key);
             return None;
         };
+
         let jobs = || waiting.iter().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
-        // The permit of the first job proposes the entry. So a job for the audit log runs alone.
+        // A batch is proposed with its first job's permit. So a job that must be audited runs
+        // alone, under its own permit.
         let batch_size = jobs().take_while(|job| !job.permit.is_audited()).count();
         Some((jobs().take(batch_size.max(1)).cloned().collect(), first.may_relay))
     }
 
-    /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
-    /// runs them again. Returns the replies of the first jobs: the others wait for the next batch.
-    /// Returns none if a job is outdated, or if the jobs have a better chance at the leader or each
-    /// under its own key.
+    /// Runs jobs over one draft, and writes their changes as one log entry. Runs them again if a
+    /// key that they read has changed meanwhile.
+    ///
+    /// Returns the results of the leading jobs; the remaining jobs wait for the next batch. An
+    /// empty list means that all jobs must be rescheduled: either a relayed job is outdated, or
+    /// there was a conflict that is less likely at the leader or with each job in its own key's
+    /// queue.
     async fn run_batch(
         &self,
         jobs: &Arc<[Arc<Job>]>,
@@ -123,6 +133,8 @@ impl KeyWorker {
         let tenant = &self.queue_key.0;
         let first = &jobs[0];
         let mut jobs = Arc::clone(jobs);
+
+        // If a read barrier would be slow, the first attempt skips it and uses an estimated time.
         let mut unconfirmed = self.estimated_time().await;
         loop {
             let is_confirmed = unconfirmed.is_none();
@@ -132,6 +144,7 @@ impl KeyWorker {
                     .await
                     .map_err(failure_to_error)?,
             };
+
             let wait_started = Instant::now();
             let permit = self.scripts.threads.acquire(tenant);
             let Ok(permit) = timeout_at(first.deadline, permit).await else {
@@ -140,21 +153,27 @@ impl KeyWorker {
             if jobs.iter().any(|job| job.is_outdated(&self.services.node)) {
                 return Ok(Vec::new());
             }
+
             let now = now.plus(DurationMs(wait_started.elapsed().as_millis() as u64));
             let Batch { replies, reply_bytes, guards, steps, swallowed, is_torn, .. } =
                 self.run_on_thread(permit, now, Arc::clone(&jobs)).await?;
-            // Reads are only validated by writing an entry, and never for a failed job.
+
+            // Without a read barrier, the reads may be stale, and only the guards of a log entry
+            // can detect that. If nothing is written, or a job failed, run again with a barrier.
             let is_checked =
                 !steps.is_empty() && replies.iter().all(|result| matches!(result, Ok(Some(_))));
             if !is_confirmed && !is_checked {
                 continue;
             }
+
             let mut memory = self.scripts.pinned.claim(Some(tenant));
             let written = match memory.add(reply_bytes) {
                 Ok(()) if is_torn => Ok(false),
                 Ok(()) => self.write(&first.permit, now, guards, steps).await,
                 Err(error) => Err(error),
             };
+
+            // `Ok(false)` is a conflict: a key that the jobs read has changed.
             let error = match written {
                 Ok(true) => {
                     let metrics = &self.services.metrics;
@@ -210,18 +229,21 @@ impl KeyWorker {
         let level = level(&node);
         let is_torn = Arc::default();
         let keys = NodeKeys { node, tenant, db, now, channels, is_torn: Arc::clone(&is_torn) };
+
         let (sender, done) = oneshot::channel();
         let run = move || {
             background::lower_priority();
             let batch =
                 Batch::run(Draft::new(keys, now, Position::default()).at_level(level), &jobs);
             permit.release(batch.time);
-            // The task may have stopped waiting.
+            // Ignore a send error: the worker may have timed out.
             let _ = sender.send(Batch { is_torn: is_torn.load(Ordering::Relaxed), ..batch });
         };
+
         background::start_with_stack("jeton-script", STACK_BYTES, run).map_err(|error| {
             RedisError::new(&format!("ERR the node can't start a thread for the script: {error}"))
         })?;
+
         let done = timeout(THREAD_TIMEOUT, done).await.map_err(|_| {
             let message = format!(
                 "ERR this script, or another one on its first key, has not ended after {} s \
@@ -233,7 +255,8 @@ impl KeyWorker {
         done.map_err(|_| not_run_error())
     }
 
-    /// Writes the steps of a batch, if it has any. Returns whether its guards have held.
+    /// Proposes a batch's steps with its guards. If there are no steps, only checks the guards
+    /// locally. Returns `false` if a guard failed.
     async fn write(
         &self,
         permit: &Permit,
@@ -251,6 +274,7 @@ impl KeyWorker {
                 guards_hold.map_err(|error| failure_to_error(state_unreadable(&error)))?;
             return guards_hold.map_err(|refusal| refusal_to_error(tenant, &refusal));
         }
+
         let count = steps.len();
         let run = RunKeys { db: *db, guards, steps, whole: true, ..RunKeys::default() };
         match propose(permit, &self.services, &self.scripts.subjects, tenant, run).await? {

@@ -1,9 +1,12 @@
 //! Relays scripts to the leader, where the scripts of all regions share a draft. Contains both the
 //! sending and the receiving side.
 //!
-//! If each node ran its own scripts, the node nearest to the leader would always change the key
-//! first. The leader's entry has its own request id, so the outcome is unknown if the leader fails
-//! before it responds. A former leader neither starts nor retries a relayed script.
+//! Without relaying, the node nearest to the leader would win every conflict on a contended key,
+//! and starve the other nodes.
+//!
+//! The leader proposes the log entry under its own request id. So if it fails before responding,
+//! the sender can't retry safely, and reports an unknown outcome. A former leader neither starts
+//! nor retries a relayed script.
 
 use std::sync::Arc;
 
@@ -29,15 +32,15 @@ use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, METHOD, check_not_stalled}
 /// The header of a relayed call, in the format of [`jeton_server_base::calls::relay`]. A leader
 /// that doesn't know the header runs nothing. Any change to [`Call`] needs a new header.
 const CALL_HEADER: &[u8] = b"\0\x0a/scripts/1";
-/// Larger calls are not relayed.
+/// Maximum encoded size of a relayed call. Larger jobs run locally.
 const CALL_BYTES_MAX: usize = 1 << 20;
 
-/// The jobs of one connection, which have the same first key.
+/// The request that relays one connection's jobs to the leader. All jobs have the same first key.
 #[derive(Serialize, Deserialize)]
 struct Call {
     tenant: TenantId,
     db: u8,
-    /// The rules by which the caller's node finds the owners of keys.
+    /// The sending node's `redis_subjects` rules, which determine the owners of keys.
     subjects: RedisAnswer,
     jobs: Vec<(Vec<Item>, Vec<RedisKeyGuard>)>,
 }
@@ -57,13 +60,15 @@ pub(super) async fn send_to_leader(
         jobs: jobs.iter().map(|job| (job.items.clone(), job.guards.clone())).collect(),
     };
     let call = Some(codec::encode(&call)).filter(|call| call.len() <= CALL_BYTES_MAX)?;
+
     let deadline = Instant::now() + SCRIPT_WAIT_MAX + COMMAND_TIMEOUT;
     let response =
         services.node.run_at_leader([CALL_HEADER, &call].concat().into(), deadline).await;
+
     let results = response.transpose()?.and_then(|response| {
         let results = codec::decode::<Vec<GuardedResult>>(&response, MESSAGE_BYTES_MAX).ok();
         let results = results.filter(|results| (1..=jobs.len()).contains(&results.len()));
-        results.ok_or(ProposeError::Unknown { why: "the leader's answer can't be read" })
+        results.ok_or(ProposeError::Unknown { why: "the leader's response can't be decoded" })
     });
     let failed =
         |error| vec![Err(failure_to_error(failures::from_propose_error(&error, None))); jobs.len()];
@@ -75,7 +80,8 @@ pub(crate) fn is_call(call: &[u8]) -> bool {
     call.starts_with(CALL_HEADER)
 }
 
-/// Runs another node's jobs, and returns their encoded results. `None`: none of them has run.
+/// Runs the jobs that another node has relayed, and returns their encoded results. Returns `None`
+/// if no job ran, so that the sender can run them itself.
 pub(crate) async fn handle_call(
     scripts: &Arc<Scripts>,
     services: &Arc<Services>,
@@ -85,17 +91,22 @@ pub(crate) async fn handle_call(
         codec::decode(call.strip_prefix(CALL_HEADER)?, CALL_BYTES_MAX).ok()?;
     let relay_term = Some(services.node.leader_term()?);
     check_not_stalled(&services.node, Instant::now()).ok()?;
-    // With other rules, a logout might miss the keys that these scripts write.
+
+    // Decline if this node has different `redis_subjects` rules than the sender. The written keys
+    // could get different owners, and a logout might miss them.
     if subjects != scripts.subjects.subjects_reply(&tenant) {
         return None;
     }
+
     let mut memory = scripts.pinned.claim(Some(&tenant));
     memory.add(call.len()).ok()?;
-    // The other node has checked its caller, and has counted the jobs towards all limits.
+
+    // The sending node has already authorized its client and applied the rate limits.
     let requester = services.admission.requester(&Arc::new(Caller::relay()));
     let action = Action::method(METHOD).with_limit_policy(LimitPolicy::Never);
     let permit = services.admission.admit(&requester, Some(tenant.as_str()), action).ok()?;
     let _in_flight = services.track_operations(jobs.len());
+
     let job = |(items, guards)| Job {
         relay_term,
         ..Job::new(items, guards, DisconnectFlag::default(), permit.clone())

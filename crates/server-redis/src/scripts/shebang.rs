@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use jeton_core::command::RedisError;
 
-/// Flags that change nothing here: they are about memory, replicas and slots.
+/// Redis flags that are accepted but ignored. They concern memory limits, replicas and hash slots.
 const IGNORED_FLAGS: [&str; 4] =
     ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 /// Maximum length of the shebang, which is parsed on every call.
@@ -12,15 +12,18 @@ const LINE_BYTES_MAX: usize = 1_024;
 /// Returns the script without its shebang, and whether the script is declared read-only.
 pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), RedisError> {
     let Some(line) = script.strip_prefix(b"#!") else { return Ok((script.clone(), false)) };
+
     let refuse = |message: &str, value: &str| RedisError::new(&format!("ERR {message}: {value}"));
     let end = line.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n');
     let end = end.ok_or_else(|| RedisError::new("ERR Invalid script shebang"))?;
     let head = String::from_utf8_lossy(&line[..end]);
+
     let mut parts = head.split_whitespace();
     let engine = parts.next().unwrap_or_default();
     if engine != "lua" {
         return Err(refuse("Unexpected engine in script shebang", engine));
     }
+
     let mut read_only = false;
     for part in parts {
         let flags = part.strip_prefix("flags=");
@@ -33,7 +36,8 @@ pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), RedisError> {
             }
         }
     }
-    // The line end stays, so that errors name the right line.
+
+    // Keep the shebang's newline, so that line numbers in errors stay correct. The 2 skips `#!`.
     Ok((script.slice(end + 2..), read_only))
 }
 

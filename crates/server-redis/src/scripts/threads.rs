@@ -3,8 +3,8 @@
 //! A tenant holds at most half of the threads, however many connections and keys it uses. Free
 //! threads go to tenants in FIFO order. A tenant whose scripts are repeatedly slow is throttled.
 //!
-//! A thread belongs to its tenant until it has really ended. So even a script that nothing can
-//! interrupt takes no thread from others.
+//! A thread counts against its tenant until it exits, even after its client has timed out. So a
+//! script that can't be interrupted never takes a thread from other tenants.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,13 +15,15 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-/// Threads that run scripts.
+/// Maximum number of threads that run scripts at the same time.
 const THREADS: usize = 4;
 /// Maximum threads per tenant.
 const TENANT_THREADS: usize = 2;
-/// A tenant's slow scripts get one core divided by this number.
+/// Limits a tenant's slow scripts to a fraction of one core. Each second of CPU time adds this many
+/// seconds to the tenant's debt, which is repaid as time passes.
 const CPU_SHARE_DIVISOR: u32 = 3;
-/// The burst allowance: a tenant's first second of slow scripts is not throttled.
+/// The CPU debt that a tenant may have before it is throttled. With [`CPU_SHARE_DIVISOR`], this
+/// allows a burst of one second of CPU time.
 const BURST_ALLOWANCE: Duration = Duration::from_secs(3);
 
 /// The threads that run scripts, and each tenant's share of them.
@@ -37,7 +39,7 @@ struct TenantShare {
     repaid_at: Mutex<Instant>,
 }
 
-/// The right to run one thread, until this is dropped.
+/// A permit to run one script thread. Dropping it frees the thread for other scripts.
 pub(super) struct ThreadPermit {
     share: Arc<TenantShare>,
     _permits: [OwnedSemaphorePermit; 2],
@@ -54,7 +56,9 @@ impl ScriptThreads {
     pub(super) async fn acquire(&self, tenant: &TenantId) -> ThreadPermit {
         let share = self.share(tenant);
         let tenant_permit =
-            Arc::clone(&share.free).acquire_owned().await.expect("it is never closed");
+            Arc::clone(&share.free).acquire_owned().await.expect("the semaphore stays open");
+
+        // Wait until the tenant's CPU debt is within the burst allowance.
         loop {
             let repaid_at = *share.repaid_at.lock();
             if repaid_at <= Instant::now() + BURST_ALLOWANCE {
@@ -62,7 +66,8 @@ impl ScriptThreads {
             }
             sleep_until(repaid_at - BURST_ALLOWANCE).await;
         }
-        let thread = Arc::clone(&self.free).acquire_owned().await.expect("it is never closed");
+
+        let thread = Arc::clone(&self.free).acquire_owned().await.expect("the semaphore stays open");
         ThreadPermit { share, _permits: [tenant_permit, thread] }
     }
 
@@ -71,7 +76,9 @@ impl ScriptThreads {
         if let Some(share) = shares.get(tenant) {
             return Arc::clone(share);
         }
+
         let now = Instant::now();
+        // Remove the shares of tenants that are idle and have no debt.
         shares.retain(|_, share| Arc::strong_count(share) > 1 || *share.repaid_at.lock() > now);
         let free = Arc::new(Semaphore::new(TENANT_THREADS));
         let share = Arc::new(TenantShare { free, repaid_at: Mutex::new(now) });
@@ -98,16 +105,21 @@ mod tests {
     async fn threads_are_shared_fairly_among_tenants() {
         let threads = ScriptThreads::default();
         let [one, two, three] = ["one", "two", "three"].map(|name| TenantId::new(name).unwrap());
+
+        // Tenant one takes its two threads, and queues ten more requests.
         let first = [threads.acquire(&one).await, threads.acquire(&one).await];
         let mut more: Vec<_> = (0..10).map(|_| Box::pin(threads.acquire(&one))).collect();
         assert!(more.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
+
+        // Tenant two takes the remaining threads, so tenant three must wait.
         let _second = [threads.acquire(&two).await, threads.acquire(&two).await];
         let mut third = Box::pin(threads.acquire(&three));
         assert!((&mut third).now_or_never().is_none());
+
         let [ended, _running] = first;
         ended.release(Duration::ZERO);
         assert!(more.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
-        assert!(third.now_or_never().is_some(), "it goes before the ten that came earlier");
+        assert!(third.now_or_never().is_some(), "tenant three must get the freed thread");
     }
 
     #[tokio::test(start_paused = true)]
@@ -117,6 +129,7 @@ mod tests {
         let [slow, quick] = ["slow", "quick"].map(|name| TenantId::new(name).unwrap());
         let started = Instant::now();
         let mut used = Duration::ZERO;
+
         while started.elapsed() < Duration::from_secs(60) {
             let permit = threads.acquire(&slow).await;
             tokio::time::sleep(budget).await;
@@ -124,6 +137,8 @@ mod tests {
             used += budget;
             assert!(threads.acquire(&quick).now_or_never().is_some());
         }
+
+        // The slow tenant gets a third of the 60 s, plus the burst.
         assert!((20..=22).contains(&used.as_secs()), "{used:?}");
     }
 }

@@ -27,11 +27,12 @@ use super::streams::{LEGACY_POLL, LEGACY_PUSH, POLL, PUSH, endpoint};
 use crate::jwt::sign;
 use crate::signals::Transmitter;
 
-/// How long clients may cache a key set, in seconds. A new key is published for longer before it
-/// signs.
+/// How long clients may cache a key set, in seconds. By default, a new key is published for longer
+/// than this before it is first used.
 const KEY_SET_MAX_AGE_S: u64 = 300;
 
-/// `GET /.well-known/ssf-configuration`, followed by the path of the issuer.
+/// Returns an issuer's discovery document: `GET /.well-known/ssf-configuration`, followed by the
+/// path of the issuer's URL.
 pub(super) async fn discover(
     State(transmitter): State<Arc<Transmitter>>,
     request: Request,
@@ -39,6 +40,7 @@ pub(super) async fn discover(
     let path = request.uri().path().trim_start_matches("/.well-known/ssf-configuration");
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let host = host.or(request.uri().host()).unwrap_or_default();
+
     let mut issuers = read_state(&transmitter.services.node, |rows, _| issuer::load_all(rows))?;
     let host_and_path = |issuer: &Issuer| {
         let url = issuer.url.split_once("://").map_or(&*issuer.url, |(_, rest)| rest);
@@ -49,7 +51,9 @@ pub(super) async fn discover(
         host_and_path(issuer).1.trim_end_matches('/') == path.trim_end_matches('/')
     };
     issuers.retain(|(_, stored)| matches_path(&stored.issuer));
-    // A proxy may have removed the host. If only one issuer has this path, it is the right one.
+
+    // Compare the host only if several issuers have this path, because a proxy may have replaced
+    // the `Host` header.
     if issuers.len() > 1 {
         issuers.retain(|(_, stored)| host_and_path(&stored.issuer).0.eq_ignore_ascii_case(host));
     }
@@ -58,6 +62,7 @@ pub(super) async fn discover(
                      header Host, which distinguishes issuers";
         return Err(not_found(message));
     };
+
     let url_for = |path: &str| endpoint(&stored.issuer, tenant, path);
     let metadata = json!({
         "spec_version": "1_0",
@@ -69,7 +74,8 @@ pub(super) async fn discover(
         "verification_endpoint": url_for("ssf/verify"),
         "authorization_schemes": [{ "spec_urn": "urn:ietf:rfc:6749" }],
         "default_subjects": "ALL",
-        // Otherwise a receiver that reads only `user` would end all of the user's sessions.
+        // Without this list, a receiver that understands only `user` would revoke all of the user's
+        // sessions for an event about a single session.
         "critical_subject_members": ["session", "application", "device"],
     });
     Ok(cacheable_response("application/json", KEY_SET_MAX_AGE_S, metadata.to_string()))
@@ -85,7 +91,7 @@ fn cacheable_response(kind: &'static str, max_age_s: u64, body: impl Into<Body>)
     (headers, body.into()).into_response()
 }
 
-/// `GET /t/{tenant}/jwks.json`.
+/// Returns the issuer's public keys: `GET /t/{tenant}/jwks.json`.
 pub(super) async fn keys(
     State(transmitter): State<Arc<Transmitter>>,
     Path(tenant): Path<String>,
@@ -99,7 +105,7 @@ pub(super) async fn keys(
     Ok(cacheable_response("application/jwk-set+json", KEY_SET_MAX_AGE_S, set.to_string()))
 }
 
-/// `GET /t/{tenant}/status-lists/{number}`.
+/// Returns a signed Token Status List: `GET /t/{tenant}/status-lists/{number}`.
 pub(super) async fn status_list(
     State(transmitter): State<Arc<Transmitter>>,
     Path((tenant, number)): Path<(String, String)>,
@@ -111,17 +117,20 @@ pub(super) async fn status_list(
         let message = "only the current list is available: leave out the time";
         return Err(Failure::new(Code::Unimplemented, reason::INVALID_REQUEST, message).into());
     }
+
     let number =
         number.parse().map_err(|_| not_found("the last part of the path must be a number"))?;
     let tenant = check::tenant(&tenant).map_err(Failure::from)?;
     let served =
         transmitter.status_lists.get(&transmitter.services, &tenant, number, deadline).await?;
     let served = served.ok_or_else(|| not_found("there is no such list of access tokens"))?;
+
     let is_gzipped = accepts_gzip(headers);
     let content = if is_gzipped { served.gzipped } else { served.token };
     let tag = format!("\"{}\"", hex::encode(&Sha256::digest(&content)[..16]));
     let cached_tags = headers.get(IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
     let is_cached = cached_tags.is_some_and(|cached_tags| cached_tags.contains(&tag));
+
     let body = if is_cached { Body::empty() } else { Body::from(content) };
     let mut response = cacheable_response("application/statuslist+jwt", served.max_age_s, body);
     let response_headers = response.headers_mut();

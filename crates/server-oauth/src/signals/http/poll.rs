@@ -22,10 +22,11 @@ use crate::signals::report_refusal::{RefusalCause, record_refusal};
 /// Maximum events in one poll response.
 const EVENTS_MAX: usize = 100;
 
-/// Interval at which a long poll checks for stream changes and shutdown without being notified.
+/// Interval at which a long poll checks for stream changes and shutdown, neither of which wakes it
+/// up.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A poll (RFC 8936 §2.4).
+/// The body of a poll request (RFC 8936 §2.4).
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct PollRequest {
@@ -39,25 +40,29 @@ struct PollRequest {
     named: Option<IgnoredAny>,
 }
 
-/// `POST …/ssf/poll/{stream}`.
+/// Handles `POST …/ssf/poll/{stream}`: records the receiver's acknowledgements and errors, waits
+/// for events if necessary, and returns them signed.
 pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     let request: PollRequest = parse_body(&receiver.body)?;
     let (id, stored) = receiver.find_stream(receiver.path.get("stream").map(String::as_str))?;
     if stored.stream.delivery != Delivery::Poll {
         return Err(Violation::new("stream", "pushes its events, and can't be polled").into());
     }
+
     let ack = request.ack.unwrap_or_default();
     let errors = request.set_errs.unwrap_or_default();
     let transmitter = Arc::clone(&receiver.transmitter);
     let services = &transmitter.services;
     let name = (receiver.tenant.clone(), id.clone(), stored.version);
     let postponed = transmitter.retries.with_receiver(&name, |refused| refused.count());
-    // Must not be dropped while the poll waits: a dropped feed sends no notifications.
+
+    // Keep `feed` alive while the poll waits, because a dropped feed sends no notifications.
     let feed = services.feed(&receiver.tenant)?;
     let mut wakes = feed.subscribe();
+
     let max = request.max_events.unwrap_or(EVENTS_MAX).min(EVENTS_MAX);
-    // Read enough to find all events that the last poll may have returned, whatever its maximum
-    // was, and one more to know whether there are more.
+    // Read twice the maximum: the events of the previous poll, which this request acknowledges, and
+    // the events for this response. One extra event shows whether more are available.
     let limit = ReadLimit { refused: postponed, ..ReadLimit::items(2 * EVENTS_MAX + 1) };
     let read_outbox = async |before| {
         let result = Outbox::read(&services.node, &receiver.tenant, &id, limit, before).await;
@@ -65,12 +70,17 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
         result.map_err(|error| Problem::from(state_unreadable(&error)))?.ok_or_else(gone)
     };
     let mut outbox = read_outbox(None).await?;
+
+    // Collect the settled events, which are never sent again: those that the receiver acknowledges,
+    // and older events that they supersede.
     let accepted: HashSet<EventPosition> =
         ack.iter().filter_map(|jti| outbox.parse_jti(jti)).collect();
     let newer = accepted.iter().filter_map(|event| outbox.find(*event));
     let superseded: Vec<EventPosition> =
         newer.flat_map(|item| outbox.superseded_by(item)).collect();
     let mut settled: HashSet<EventPosition> = accepted.into_iter().chain(superseded).collect();
+
+    // Schedule a retry for each refused event. If that was its last attempt, it is settled, too.
     for (jti, error) in &errors {
         let item = outbox.parse_jti(jti).and_then(|event| outbox.find(event));
         let Some(item) = item.filter(|item| !settled.contains(&item.position)) else { continue };
@@ -79,6 +89,7 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
             settled.insert(item.position);
         }
     }
+
     transmitter
         .retries
         .with_receiver(&name, |refused| refused.retain(|event| !settled.contains(&event)));
@@ -92,6 +103,7 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
             )
             .await?;
     }
+
     let is_new = |outbox: &Outbox, item: &PendingEvent| {
         let waits = transmitter
             .retries
@@ -99,6 +111,8 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
         !settled.contains(&item.position) && (!waits || outbox.is_full())
     };
     let has_new = |outbox: &Outbox| outbox.due().any(|item| is_new(outbox, item));
+
+    // If there is nothing to send, wait for an event until the poll's deadline.
     let waits = max > 0 && request.return_immediately != Some(true) && !has_new(&outbox);
     while waits && !has_new(&outbox) {
         let next_check = receiver.poll_deadline.min(Instant::now() + RECHECK_INTERVAL);
@@ -108,8 +122,9 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
         }
         outbox = read_outbox(Some(outbox.cursor())).await?;
     }
+
     if waits && has_new(&outbox) {
-        // The caller may have lost its access meanwhile.
+        // Authorize the caller again, because it may have lost its access during the wait.
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let Receiver { credentials, tenant, .. } = &receiver;
         let identity = credentials.identify(&transmitter, tenant, deadline).await?;
@@ -117,6 +132,8 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
         receiver.name = identity.owner(services)?;
         receiver.find_stream(receiver.path.get("stream").map(String::as_str))?;
     }
+
+    // Sign the events on a worker thread, because signing is CPU-intensive.
     let new: HashSet<EventPosition> =
         outbox.due().filter(|item| is_new(&outbox, item)).map(|item| item.position).collect();
     let signed = services.threads.run(&receiver.tenant, {
@@ -132,6 +149,7 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
         }
     });
     let (sets, more) = signed.await??;
+
     let mut response = json!({ "sets": sets });
     if more && request.named.is_none() {
         response["moreAvailable"] = true.into();

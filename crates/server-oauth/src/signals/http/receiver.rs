@@ -1,4 +1,4 @@
-//! A receiver's request, once it is admitted and read.
+//! Authorizes and reads the HTTP requests of Shared Signals receivers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,24 +27,24 @@ use tokio::time::Instant;
 use crate::signals::Transmitter;
 use crate::signals::receiver_auth::Credentials;
 
-/// Largest body, in bytes.
+/// Maximum size of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// How long a poll waits for an event if its caller sends no deadline. Many proxies end a call
-/// after 30 s.
+/// Timeout of a long poll whose caller sends no deadline. It is below 30 s, after which many
+/// proxies abort a request.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub(super) type HttpResult = Result<Response, Problem>;
 
-/// A caller that may have streams in a tenant, and its request.
+/// An authorized request from a receiver, with everything that its handler needs.
 pub(super) struct Receiver {
     pub(super) transmitter: Arc<Transmitter>,
     pub(super) credentials: Credentials,
     pub(super) permit: Permit,
-    /// The cluster's clock.
+    /// The cluster's time when the request was read.
     pub(super) now: UnixMs,
     pub(super) tenant: TenantId,
-    /// The owner name of the receiver's streams.
+    /// The name under which the receiver owns streams. It is empty if access control is off.
     pub(super) name: Arc<str>,
     pub(super) issuer: Issuer,
     pub(super) deadline: Instant,
@@ -69,6 +69,7 @@ impl Receiver {
         let deadline = received + timeout;
         let poll_timeout = parts.headers.contains_key(json::DEADLINE_HEADER).then_some(timeout);
         let tenant = check::tenant(path.get("tenant").map_or("", String::as_str))?;
+
         let services = &transmitter.services;
         let caller = access::caller(&parts.extensions);
         // Polls and verifications change no stream.
@@ -78,6 +79,7 @@ impl Receiver {
         let credentials = Credentials { caller, headers: parts.headers, changes_streams };
         let mut identity = credentials.identify(&transmitter, &tenant, deadline).await?;
         credentials.admit(services, &identity, &tenant, LimitPolicy::Always, deadline).await?;
+
         let body =
             body::read(body, BODY_BYTES_MAX, deadline).await.map_err(|error| match error {
                 BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
@@ -85,26 +87,33 @@ impl Receiver {
                     Violation::new("body", "was cut off, or took too long").into()
                 }
             })?;
-        // Prevents CSRF: any web page can make a browser post with the user's certificate and no
-        // content type, but not with `application/json`.
+
+        // Require the JSON content type from browsers, to prevent CSRF. Any web page can make a
+        // browser send a POST with the user's client certificate, but not with the type
+        // `application/json`.
         let is_from_browser = credentials.headers.contains_key(ORIGIN)
             && (parts.method == Method::POST || !body.is_empty());
         let needs_type = credentials.headers.contains_key(CONTENT_TYPE) || is_from_browser;
         if needs_type && !body::has_content_type(&credentials.headers, "application/json") {
             return Err(Problem::unsupported_media_type("application/json"));
         }
-        // The caller may have lost its access while the body was on the way.
+
+        // Authorize the caller again, because it may have lost its access while the body was being
+        // received. This time the request doesn't count towards rate limits.
         if identity.caller.oauth_client().is_none() {
             identity = credentials.identify(&transmitter, &tenant, deadline).await?;
         }
         let permit =
             credentials.admit(services, &identity, &tenant, LimitPolicy::Never, deadline).await?;
         let name = identity.owner(services)?;
+
         let query = Form::parse(parts.uri.query().unwrap_or_default().as_bytes());
         let query = query.map_err(|_| Violation::new("query", "is malformed"))?;
+
         let now = catch_up(&services.node, deadline).await?;
         let stored = read_state(&services.node, |rows, _| issuer::load(rows, &tenant))?;
         let issuer = stored.ok_or_else(|| not_found("this tenant has no issuer"))?.issuer;
+
         let body = body.to_vec();
         let poll_deadline = received + poll_timeout.unwrap_or(LONG_POLL_TIMEOUT);
         Ok(Self {
@@ -137,6 +146,8 @@ impl Receiver {
         Ok((id, owned.ok_or_else(gone)?))
     }
 
+    /// Returns whether the receiver may use this stream. Back-channel logout streams are never
+    /// accessible through these endpoints.
     pub(super) fn owns(&self, stream: &Stream) -> bool {
         let is_own = self.name.is_empty() || stream.owner == self.name;
         is_own && !matches!(stream.delivery, Delivery::Logout { .. })
@@ -147,6 +158,7 @@ pub(super) fn not_found(message: &str) -> Problem {
     not_found_failure(message).into()
 }
 
+/// Parses a JSON request body, treating an empty body as `{}`. An error names the invalid field.
 pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let syntax_error = |error: serde_json::Error| {
@@ -154,10 +166,11 @@ pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem>
         let column = error.column();
         Violation::new("body", format!("is not a JSON object, at line {line}, column {column}"))
     };
+
     let fields: Map<String, Value> = serde_json::from_slice(body).map_err(syntax_error)?;
     serde_json::from_value(Value::Object(fields.clone())).map_err(|error| {
-        // Serde's message may contain what was sent. Only the names of fields and types are taken
-        // from it.
+        // Parse each field alone to find the invalid one. Take only field and type names from
+        // serde's message, because it may quote submitted values.
         let check_field = |(name, value): (&String, &Value)| {
             let single_field = Map::from_iter([(name.clone(), value.clone())]);
             let message =

@@ -36,7 +36,7 @@ pub(super) fn endpoint(issuer: &Issuer, tenant: &TenantId, path: &str) -> String
     format!("{}/t/{}/{path}", issuer.endpoints, escape_path_segment(tenant.as_str()))
 }
 
-/// The requested delivery.
+/// The `delivery` object of a request: how the receiver wants to get its events.
 #[derive(Deserialize)]
 struct DeliveryRequest {
     method: Option<String>,
@@ -44,7 +44,7 @@ struct DeliveryRequest {
     authorization_header: Option<String>,
 }
 
-/// The stream in a request.
+/// The body of a request that creates or updates a stream.
 #[derive(Deserialize)]
 struct StreamRequest {
     stream_id: Option<String>,
@@ -54,7 +54,7 @@ struct StreamRequest {
     description: Option<String>,
 }
 
-/// Returns the audience if `aud` holds exactly one.
+/// Returns the audience if `aud` is a string, or an array of exactly one string.
 fn audience(aud: &Value) -> Option<&str> {
     match aud {
         Value::Array(all) if all.len() == 1 => all[0].as_str(),
@@ -63,16 +63,18 @@ fn audience(aud: &Value) -> Option<&str> {
 }
 
 impl Receiver {
-    /// Validates the `aud` of a new stream. It must not belong to another receiver, which would
-    /// accept events that the caller forwards.
+    /// Validates the `aud` of a new stream. It must not be another receiver's audience, because the
+    /// caller could then forward its own events to that receiver, which would accept them.
     fn audience(&self, desired: &Value) -> Result<Arc<str>, Problem> {
         let Some(desired) = audience(desired).filter(|desired| !desired.is_empty()) else {
             return Err(Violation::new("aud", "must be a string").into());
         };
+
         let node = &self.transmitter.services.node;
         let (streams, identities) = read_state(node, |rows, _| {
             Ok((stream::list_for_tenant(rows, &self.tenant)?, identity::identities(rows)?))
         })?;
+
         let is_other_owner = |name: &str| !self.name.is_empty() && *name != *self.name;
         let mut taken = streams.iter().map(|(_, stored)| &stored.stream);
         let is_taken =
@@ -102,15 +104,17 @@ impl Receiver {
                 let url = endpoint_url.unwrap_or_default();
                 let is_unchanged = before.and_then(Delivery::url) == Some(&*url);
                 let reason = self.transmitter.http_client.refusal_reason(&url);
-                // RFC 8935 §5.3. Only operators can choose otherwise.
+                // Receivers must use TLS (RFC 8935 §5.3). They may only keep an insecure URL that
+                // an operator has set.
                 let is_plaintext = is_insecure_url(&url) && !is_unchanged;
                 let reason = reason
                     .or(is_plaintext.then(|| "would get events without TLS: use https".into()));
                 if let Some(reason) = reason {
                     return Err(Violation::new("delivery.endpoint_url", reason).into());
                 }
-                // The header is never returned, so a receiver that sends back what it got leaves it
-                // out. It is kept for the same URL.
+
+                // Keep the stored authorization header if the URL is unchanged. Responses never
+                // contain the header, so a receiver that sends its configuration back will omit it.
                 let previous = match before {
                     Some(Delivery::Push { url: previous, authorization }) if **previous == *url => {
                         authorization.clone()
@@ -123,6 +127,7 @@ impl Receiver {
                     let problem = "would be sent without TLS: use https";
                     return Err(Violation::new("delivery.authorization_header", problem).into());
                 }
+
                 let authorization = submitted.or(previous);
                 Ok(Delivery::Push { url: url.into(), authorization })
             }
@@ -134,6 +139,8 @@ impl Receiver {
         }
     }
 
+    /// Writes the stream, or deletes it if `stream` is `None`. Fails unless the stored version
+    /// equals `version`.
     async fn store_stream(
         &self,
         id: &StreamId,
@@ -142,6 +149,7 @@ impl Receiver {
     ) -> Result<(), Problem> {
         let status = stream.as_ref().map_or("deleted", |stream| stream.status.name());
         self.permit.describe(json!({ "stream": id.as_str(), "status": status }));
+
         let set = SetStream { tenant: self.tenant.clone(), id: id.clone(), stream, version };
         let set = Operation::SetStream(Box::new(set));
         self.permit.execute_versioned(&self.transmitter.services.node, set, self.deadline).await?;
@@ -156,6 +164,7 @@ impl Receiver {
             subscribed.is_empty() || subscribed.iter().any(|name| **name == ***event)
         };
         let delivered: Vec<_> = supported.iter().filter(is_requested).collect();
+
         let delivery = match &stream.delivery {
             Delivery::Push { url, .. } => json!({ "method": PUSH, "endpoint_url": &**url }),
             _ => {
@@ -168,6 +177,7 @@ impl Receiver {
             [] => supported.iter().map(|event| &**event).collect::<Vec<_>>(),
             types => types.iter().map(|event| &**event).collect(),
         };
+
         let mut configuration = json!({
             "stream_id": id.as_str(),
             "iss": &*self.issuer.url,
@@ -203,23 +213,28 @@ fn parse_event_types(events: Vec<String>) -> Result<Vec<Arc<str>>, Violation> {
     let events: Vec<_> = events.into_iter().map(Arc::from).collect();
     let events = events::full_names(&events);
     let events = events.map_err(|problem| Violation::new("events_requested", problem))?;
-    // A receiver that requests all types also gets the types that later releases add.
+
+    // Store "all types" as an empty list, so that the receiver also gets the types that later
+    // releases add.
     let is_all =
         events::supported().iter().all(|known| events.iter().any(|name| **name == **known));
     Ok(if is_all { Vec::new() } else { events })
 }
 
-/// `POST …/ssf/stream`.
+/// Creates a stream: `POST …/ssf/stream`.
 pub(super) async fn create(receiver: Receiver) -> HttpResult {
     let request: StreamRequest = parse_body(&receiver.body)?;
     let id = hex::encode(&random::<{ Stream::RANDOM_ID_BYTES }>()?);
     let id = StreamId::new(&id).map_err(|error| not_created(&error))?;
     let events = parse_event_types(request.events_requested.unwrap_or_default())?;
+
+    // The audience defaults to the receiver's name, or without access control to the stream id.
     let audience = match (&request.aud, &*receiver.name) {
         (Some(desired), _) => receiver.audience(desired)?,
         (None, "") => Arc::from(id.as_str()),
         (None, name) => Arc::from(name.strip_prefix(Stream::CLIENT_OWNER_PREFIX).unwrap_or(name)),
     };
+
     let method = request.delivery.as_ref().and_then(|desired| desired.method.clone());
     let stream = Stream {
         owner: Arc::clone(&receiver.name),
@@ -233,18 +248,22 @@ pub(super) async fn create(receiver: Receiver) -> HttpResult {
         opaque_subjects: false,
         redirected: false,
     };
+
+    // Version 0 means that the stream must not exist yet.
     receiver.store_stream(&id, Some(stream.clone()), 0).await?;
     let mut response = json_response(&receiver.configuration_response(&id, &stream, method));
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }
 
-/// `GET …/ssf/stream`: one stream, or all of the receiver's.
+/// Returns the stream with the given `stream_id`, or else all of the receiver's streams: `GET
+/// …/ssf/stream`.
 pub(super) async fn read(receiver: Receiver) -> HttpResult {
     if let Some(id) = receiver.query.get("stream_id") {
         let (id, stored) = receiver.find_stream(Some(id))?;
         return Ok(json_response(&receiver.configuration(&id, &stored.stream)));
     }
+
     let node = &receiver.transmitter.services.node;
     let all = read_state(node, |rows, _| stream::list_for_tenant(rows, &receiver.tenant))?;
     let owned = all.iter().filter(|(_, stored)| receiver.owns(&stored.stream));
@@ -253,12 +272,14 @@ pub(super) async fn read(receiver: Receiver) -> HttpResult {
     ))
 }
 
-/// `PATCH …/ssf/stream` changes the fields in the request. `PUT` also resets all others to those of
-/// a new stream.
+/// Updates a stream. `PATCH …/ssf/stream` changes only the fields in the request. `PUT` sets
+/// `replace_all`, which also resets omitted fields to their defaults.
 pub(super) async fn change(receiver: Receiver, replace_all: bool) -> HttpResult {
     let request: StreamRequest = parse_body(&receiver.body)?;
     let (id, stored) = receiver.find_stream(request.stream_id.as_deref())?;
     let StoredStream { mut stream, version } = stored;
+
+    // A request may contain read-only fields, but only with their current values.
     let configuration = receiver.configuration(&id, &stream);
     let submitted = parse_body::<Map<_, _>>(&receiver.body)?;
     for name in ["iss", "aud", "events_supported", "events_delivered"] {
@@ -271,30 +292,34 @@ pub(super) async fn change(receiver: Receiver, replace_all: bool) -> HttpResult 
             return Err(Violation::new(name, "can't be changed by receivers: leave it out").into());
         }
     }
+
     let method = request.delivery.as_ref().and_then(|desired| desired.method.clone());
     if replace_all || request.delivery.is_some() {
         let delivery = receiver.delivery(request.delivery, Some(&stream.delivery))?;
         if delivery.url().is_some_and(|url| Some(url) != stream.delivery.url())
             && !receiver.name.is_empty()
         {
-            // Older members can't store this.
+            // Record that the owner has changed the push URL, unless older members can't store that
+            // flag yet.
             let node = &receiver.transmitter.services.node;
             let level = read_state(node, |rows, _| level::in_force(rows))?;
             stream.redirected = level >= Level::OF_REDIRECTED_STREAMS;
         }
         stream.delivery = delivery;
     }
+
     if replace_all || request.events_requested.is_some() {
         stream.events = parse_event_types(request.events_requested.unwrap_or_default())?;
     }
     if replace_all || request.description.is_some() {
         stream.description = request.description.unwrap_or_default().into();
     }
+
     receiver.store_stream(&id, Some(stream.clone()), version).await?;
     Ok(json_response(&receiver.configuration_response(&id, &stream, method)))
 }
 
-/// `DELETE …/ssf/stream`.
+/// Deletes a stream: `DELETE …/ssf/stream`.
 pub(super) async fn delete(receiver: Receiver) -> HttpResult {
     let (id, stored) = receiver.find_stream(receiver.query.get("stream_id"))?;
     receiver.store_stream(&id, None, stored.version).await?;
@@ -309,13 +334,13 @@ fn status(id: &StreamId, stream: &Stream) -> Response {
     json_response(&status)
 }
 
-/// `GET …/ssf/status`.
+/// Returns whether a stream is enabled, paused or disabled: `GET …/ssf/status`.
 pub(super) async fn read_status(receiver: Receiver) -> HttpResult {
     let (id, stored) = receiver.find_stream(receiver.query.get("stream_id"))?;
     Ok(status(&id, &stored.stream))
 }
 
-/// `POST …/ssf/status`.
+/// Enables, pauses or disables a stream: `POST …/ssf/status`.
 pub(super) async fn set_status(receiver: Receiver) -> HttpResult {
     #[derive(Deserialize)]
     struct StatusRequest {
@@ -323,24 +348,28 @@ pub(super) async fn set_status(receiver: Receiver) -> HttpResult {
         status: String,
         reason: Option<String>,
     }
+
     let request: StatusRequest = parse_body(&receiver.body)?;
     let (id, stored) = receiver.find_stream(request.stream_id.as_deref())?;
     let new_status = Status::ALL.into_iter().find(|new_status| new_status.name() == request.status);
     let new_status = new_status
         .ok_or_else(|| Violation::new("status", "must be enabled, paused or disabled"))?;
+
     let reason = request.reason.unwrap_or_default().into();
     let stream = Stream { status: new_status, reason, ..stored.stream };
     receiver.store_stream(&id, Some(stream.clone()), stored.version).await?;
     Ok(status(&id, &stream))
 }
 
-/// `POST …/ssf/verify`. A disabled stream gets no events, this one included.
+/// Sends a verification event through the stream: `POST …/ssf/verify`. A disabled stream doesn't
+/// get the event.
 pub(super) async fn verify(receiver: Receiver) -> HttpResult {
     #[derive(Deserialize)]
     struct VerificationRequest {
         stream_id: Option<String>,
         state: Option<String>,
     }
+
     let request: VerificationRequest = parse_body(&receiver.body)?;
     let (id, _) = receiver.find_stream(request.stream_id.as_deref())?;
     let details = request.state.map_or_else(|| json!({}), |state| json!({ "state": state }));
