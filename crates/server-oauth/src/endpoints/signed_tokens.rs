@@ -7,7 +7,7 @@
 //! | by an unknown key | 400 `unsupported_token_type`: it may stay valid | not active |
 //! | invalid | 200: no recipient accepts it | not active |
 //! | valid, but no `jti`, client or `exp` to deny it by | as with an unknown key | as below |
-//! | valid, but no revocation could match a claim | denied by its `jti`, if it can be | not active |
+//! | valid, but a claim is malformed | denied by its `jti`, if possible | not active |
 //! | valid | its `jti` is denied until it expires | by its claims and `CheckAccess` |
 //!
 //! ID tokens are signed with the same key. So only tokens that are marked as access tokens can be
