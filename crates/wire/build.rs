@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-/// Returns the messages that contain digests, MACs, seals or payloads. `redact.rs` implements
-/// `Debug` for them.
+/// Returns the names of the messages that contain digests, MACs, seals or payloads. The names are
+/// parsed from `redact.rs`, which implements `Debug` for these messages.
 fn redacted_messages() -> impl Iterator<Item = String> {
     let (_, table) = include_str!("src/redact.rs")
         .split_once("\nprints_only! {\n")
@@ -22,8 +22,8 @@ fn redacted_messages() -> impl Iterator<Item = String> {
 const REDACTED_ADMIN_MESSAGES: [&str; 2] =
     ["jeton.admin.v1.SetIssuerRequest", "jeton.admin.v1.SetStreamRequest"];
 
-/// Large fields that are boxed to keep all responses small, because rotation responses are moved
-/// often.
+/// Large fields that are boxed. All responses share one enum, so an unboxed field would also
+/// enlarge the rotation responses, which are moved often.
 const BOXED_FIELDS: &[&str] = &[
     ".jeton.v1.ValidateResponse.outcome.active",
     ".jeton.v1.GetFamilyResponse.outcome.family",
@@ -34,13 +34,16 @@ const BOXED_FIELDS: &[&str] = &[
 /// Messages with a `oneof` of many variants, which take as much memory as the largest variant.
 const LARGE_MESSAGES: [&str; 2] = ["jeton.v1.Operation", "jeton.v1.TransactOperation"];
 
-/// A message's name and the fields in which `src/parts.rs` counts repeated elements.
+/// A message's name, and the fields that `src/parts.rs` scans to count list entries. Each field is
+/// a tuple of its number, whether it is repeated, and the name of its message type, if any.
 type MessageLayout = (String, Vec<(i32, bool, Option<String>)>);
 
 /// Returns the messages that contain a repeated field at any depth.
 fn repeated_field_layouts(descriptors: &[prost_types::FileDescriptorProto]) -> Vec<MessageLayout> {
+    // Values of `Label` and `Type` in protobuf's `FieldDescriptorProto`.
     const REPEATED: i32 = 3;
     const TEXT_MESSAGE_OR_BYTES: [i32; 3] = [9, 11, 12];
+
     let mut pending: Vec<_> = descriptors
         .iter()
         .flat_map(|file| {
@@ -50,6 +53,8 @@ fn repeated_field_layouts(descriptors: &[prost_types::FileDescriptorProto]) -> V
                 .map(move |message| (format!("{package}.{}", message.name()), message))
         })
         .collect();
+
+    // Collect the fields of all messages, including nested message types.
     let mut layouts = Vec::new();
     while let Some((name, message)) = pending.pop() {
         pending.extend(
@@ -65,6 +70,9 @@ fn repeated_field_layouts(descriptors: &[prost_types::FileDescriptorProto]) -> V
         });
         layouts.push((name, fields.collect::<Vec<_>>()));
     }
+
+    // Prune the fields and messages that don't lead to a repeated field. Removing a message can
+    // make its parents irrelevant too, so repeat until nothing is removed.
     loop {
         let names: BTreeSet<String> = layouts.iter().map(|(name, _)| name.clone()).collect();
         for (_, fields) in &mut layouts {
@@ -74,6 +82,7 @@ fn repeated_field_layouts(descriptors: &[prost_types::FileDescriptorProto]) -> V
             fields.retain(|(_, is_repeated, nested)| *is_repeated || nested.is_some());
         }
         layouts.retain(|(_, fields)| !fields.is_empty());
+
         if layouts.len() == names.len() {
             layouts.sort();
             return layouts;
@@ -88,6 +97,7 @@ fn generate_table(layouts: &[MessageLayout]) -> String {
         let fields = fields.iter().map(|(number, is_repeated, nested)| {
             let is_large =
                 nested.as_ref().is_some_and(|name| LARGE_MESSAGES.contains(&name.as_str()));
+            // The weight is how much each list entry counts towards `PARTS_MAX`.
             let weight = if !is_repeated {
                 0
             } else if is_large {
@@ -104,8 +114,8 @@ fn generate_table(layouts: &[MessageLayout]) -> String {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // `proto` is a symbolic link, which puts the files into the package. Git on Windows may check
-    // it out as a plain file.
+    // `proto` is a symbolic link, so that the published crate includes the .proto files. Git on
+    // Windows may check the link out as a plain file. In that case, use the link's target directly.
     let manifest_dir = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
     let root = manifest_dir.join(if manifest_dir.join("proto").is_dir() {
         "proto"
@@ -113,6 +123,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "../../proto"
     });
     println!("cargo:rerun-if-changed={}", root.display());
+
     let files = [
         "jeton/v1/types.proto",
         "jeton/v1/token.proto",
@@ -133,6 +144,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "google/rpc/details.proto",
     ];
     let descriptors = protox::compile(files, [&root])?;
+
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     #[allow(clippy::disallowed_methods)] // build scripts use the real file system
     {
@@ -142,6 +154,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             generate_table(&repeated_field_layouts(&descriptors.file)),
         )?;
     }
+
     let mut config = prost_build::Config::new();
     config
         .enable_type_names()

@@ -30,6 +30,7 @@ pub fn request(input: &[u8]) -> bool {
     let message = codec::decode_message::<v1::PipelineRequest>(Bytes::copy_from_slice(input));
     let operations = message.map(|message| message.operations).unwrap_or_default();
     let requests = operations.into_iter().filter_map(|entry| operation::decode(entry.request).ok());
+
     let mut commands = Vec::new();
     let mut reads = 0;
     for checked in requests {
@@ -38,24 +39,26 @@ pub fn request(input: &[u8]) -> bool {
             CheckedRequest::Read(_) => reads += 1,
         }
     }
+
     let accepted = reads + commands.len() > 0;
     state_machine::propose(commands);
     accepted
 }
 
-/// Transcodes a JSON request to protobuf, and passes it to [`request`].
+/// Transcodes a JSON request to protobuf, and passes it to [`fuzz_request`].
 pub fn json(input: &[u8]) -> bool {
     fuzzing::message_of(input).is_some_and(|message| request(&message))
 }
 
+/// Loads the input as a settings file. Returns whether the settings are valid.
 pub fn settings(input: &[u8]) -> bool {
     let Ok(text) = text::decode(input) else { return false };
     let file = Some(("jeton.toml".into(), text.into_owned()));
     Layers { file, ..Layers::default() }.load().is_ok()
 }
 
-/// Extracts the user from a Redis value. The input is a field path, a space, and the value in any
-/// format.
+/// Extracts the user id from a Redis session value, and returns whether one was found. The input
+/// consists of a field path, a space, and the serialized session.
 pub fn session(input: &[u8]) -> bool {
     let Some(separator) = input.iter().position(|byte| *byte == b' ') else { return false };
     let path = String::from_utf8_lossy(&input[..separator]);
@@ -63,6 +66,7 @@ pub fn session(input: &[u8]) -> bool {
     matches!(content, PathContent::Subject(_))
 }
 
+/// Parses the input as a token import file. Returns whether it contains a valid row.
 pub fn import(input: &[u8]) -> bool {
     let rows = Rows::open(input, &|names| names.iter().any(|name| name == "token"));
     rows.is_ok_and(|rows| rows.map_while(Result::ok).flatten().count() > 0)

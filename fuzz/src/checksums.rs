@@ -1,5 +1,6 @@
-//! Fixes the checksums of mutated files, so that the mutations reach the parsers. The formats are
-//! described in `crates/storage/src/log` and `crates/storage/src/state/row_file.rs`.
+//! Recomputes the checksums of files that the fuzzer has mutated. Otherwise, checksum verification
+//! would reject each file before its content is parsed. The formats are described in
+//! `crates/storage/src/log` and `crates/storage/src/state/row_file.rs`.
 
 use std::ops::Range;
 
@@ -15,13 +16,17 @@ fn read_four_bytes(file: &[u8], offset: usize) -> [u8; 4] {
     [file[offset], file[offset + 1], file[offset + 2], file[offset + 3]]
 }
 
-/// Fixes a log segment: marks it as the first segment, and chains each record to the previous
-/// record.
+/// Repairs the header and checksums of a Raft log segment, so that it can be opened as the log's
+/// first segment.
 pub fn fix_segment(file: &mut [u8]) {
+    // In the 64-byte segment header, set the segment number, the file size and the header's CRC.
     file[16..24].copy_from_slice(&1_u64.to_le_bytes());
     let len = file.len() as u64;
     file[24..32].copy_from_slice(&len.to_le_bytes());
     write_crc(file, 0..60, 60);
+
+    // Each record has a 32-byte header, followed by a payload that is padded to a multiple of 8
+    // bytes.
     let mut offset = 64;
     let mut previous = None;
     while offset + 32 <= file.len() && file[offset + 4] != 0 {
@@ -30,6 +35,9 @@ pub fn fix_segment(file: &mut [u8]) {
         if end > file.len() {
             return;
         }
+
+        // A record's header holds three CRCs: of the previous header, of the payload, and of
+        // itself.
         if let Some(previous) = previous {
             file.copy_within(previous, offset + 16);
         }
@@ -40,13 +48,19 @@ pub fn fix_segment(file: &mut [u8]) {
     }
 }
 
-/// Fixes the checksums of a row file. Returns the log index in its marker.
+/// Recomputes the checksums of a state file or backup. Returns the log index from the file's
+/// header, or 0 if it has no header.
 pub fn fix_row_file(file: &mut [u8]) -> u64 {
     if file.len() < 14 {
         return 0;
     }
+
+    // The file begins with 10 bytes, followed by their CRC.
     let crc = crc32fast::hash(&file[..10]);
     file[10..14].copy_from_slice(&crc.to_be_bytes());
+
+    // Each block has a 13-byte prefix, which starts with the kind and the payload length, and ends
+    // with a CRC.
     let mut offset = 14;
     let mut index = 0;
     while offset + 13 <= file.len() {
@@ -56,8 +70,10 @@ pub fn fix_row_file(file: &mut [u8]) -> u64 {
         if end > file.len() {
             break;
         }
+
         match (kind, end - payload) {
-            // The header: a flag, an index, and the marker, which has a checksum of its own.
+            // The header block contains a flag, an index, and the marker that records the applied
+            // log index. The marker has its own CRC.
             (1, 42..) => {
                 let crc = crc32fast::hash(&file[payload + 9..end - 4]);
                 file[end - 4..end].copy_from_slice(&crc.to_be_bytes());
@@ -71,11 +87,13 @@ pub fn fix_row_file(file: &mut [u8]) -> u64 {
             }
             _ => {}
         }
+
         let mut crc = crc32fast::Hasher::new();
         crc.update(&file[offset..offset + 9]);
         crc.update(&file[payload..end]);
         file[offset + 9..payload].copy_from_slice(&crc.finalize().to_be_bytes());
         offset = end;
     }
+
     index
 }

@@ -1,5 +1,5 @@
-//! Fuzz targets for data files and backups. Each target fixes the checksums first, which would
-//! otherwise reject every mutation.
+//! Fuzz targets for data files and backups. Each target first recomputes the input's checksums,
+//! because every mutated file would otherwise be rejected as corrupt.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -24,22 +24,26 @@ pub fn disk_with_file(name: &str, content: &[u8]) -> (Arc<dyn Disk>, Arc<dyn Dis
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
     disk.create_dir_all(Path::new(DIR)).expect("a new directory");
     let file = disk.create_new(&Path::new(DIR).join(name)).expect("a new file");
-    file.write_at(content, 0).expect("there is room");
+    file.write_at(content, 0).expect("the in-memory disk should accept the write");
     (disk, file)
 }
 
-/// Opens the input as the first segment of a log. Trailing zeros may be omitted.
+/// Pads the input with zeros, and opens it as the first segment of a Raft log. Returns whether the
+/// log could be opened.
 pub fn log(input: &[u8]) -> bool {
     let mut segment = input.to_vec();
     segment.resize(input.len().max(1).next_multiple_of(SEGMENT_BYTES), 0);
     checksums::fix_segment(&mut segment);
+
     let (disk, _) = disk_with_file("log-0000000000000001", &segment);
     let options =
         LogOptions { segment_bytes: SEGMENT_BYTES as u64, inline: true, ..LogOptions::default() };
     let Ok((log, _)) = RaftLog::open(disk, Path::new(DIR), options) else { return false };
+
+    // Decode everything that the log has accepted.
     let state = log.state();
     let (Some(first), Some(last)) = (state.first, state.last) else { return true };
-    let entries = log.read(first, last.saturating_add(1), usize::MAX).expect("they were checked");
+    let entries = log.read(first, last.saturating_add(1), usize::MAX).expect("opening the log validated its entries");
     for (index, bytes) in entries {
         jeton_raft::fuzzing::record(index, bytes);
     }
@@ -52,24 +56,29 @@ pub fn log(input: &[u8]) -> bool {
 pub fn state(input: &[u8]) -> bool {
     let mut file = input.to_vec();
     let index = checksums::fix_row_file(&mut file);
+
+    // The file's name must match the magic bytes and the log index in its content.
     let kind = if input.starts_with(b"jetonred") { "redo" } else { "base" };
     let (disk, _) = disk_with_file(&format!("{kind}-{index:020}"), &file);
     let Ok((state, _)) = State::open(disk, Path::new(DIR), StateOptions::default()) else {
         return false;
     };
-    let rows = state.view().scan(&[], &[0xff], usize::MAX).expect("they were checked");
+
+    let rows = state.view().scan(&[], &[0xff], usize::MAX).expect("opening the state validated its rows");
     rows.iter().for_each(|(key, value)| drop(inspect::check(key, value)));
     !rows.is_empty()
 }
 
-/// Restores the input as a backup. Its digest isn't verified, since an attacker could make it
-/// match.
+/// Restores the input as a backup, and returns whether that succeeded. The backup's digest is not
+/// verified, because an attacker could compute a matching digest for any content.
 pub fn backup(input: &[u8]) -> bool {
     let mut bytes = input.to_vec();
     checksums::fix_row_file(&mut bytes);
+
     let (_, file) = disk_with_file("backup", &bytes);
     let Ok(mut reader) = BackupReader::from_file(file, Path::new("backup")) else { return false };
     let Ok(header) = Header::decode(&reader.marker().opaque) else { return false };
+
     let mut survey = Survey::default();
     let mut tables = MemTables::new();
     while let Ok(Some(page)) = reader.next_rows() {
@@ -80,6 +89,7 @@ pub fn backup(input: &[u8]) -> bool {
             tables.put(key.into(), value.into());
         }
     }
+
     let plan = Plan {
         base: u64::MAX >> 12,
         index: LogIndex(2),

@@ -1,14 +1,14 @@
-//! Fuzz targets for all decoders of external or on-disk data. Each target has a seed corpus, which
-//! `tests/changed.rs` mutates briefly in every test run, and `scripts/fuzz` for as long as you
-//! like.
+//! Fuzz targets for all decoders of external or on-disk data. Each target has a seed corpus.
+//! `tests/changed.rs` tries a fixed set of mutations in every test run, and `scripts/fuzz` runs the
+//! fuzzer for longer.
 //!
-//! A target may refuse an input. It must not panic, and must not take far more memory than the
-//! input has bytes.
+//! A target may reject an input, but it must not panic, and its memory use must stay proportional
+//! to the input's size.
 
 mod callers;
 mod checksums;
 mod files;
-/// The parser of the token import, which is private to its crate.
+/// The parser of token import files. It is included by path, because its crate doesn't export it.
 #[allow(dead_code)]
 #[path = "../../crates/cli-import/src/tokens"]
 mod import {
@@ -19,10 +19,11 @@ mod import {
 mod seeds;
 mod state_machine;
 
-/// The memory allowed for any input: fixed-size buffers, and a copy of the state.
+/// The memory that a target may use regardless of the input's size. It covers fixed-size buffers
+/// and a copy of the state.
 const MEMORY_BASE_BYTES: u64 = 8 << 20;
-/// The additional memory allowed per input byte. An empty element takes only one or two bytes in a
-/// message.
+/// The additional memory allowed per input byte. The factor is high because an empty list element
+/// takes only one or two bytes when encoded, but much more when decoded.
 const MEMORY_PER_INPUT_BYTE: u64 = 64;
 
 /// A fuzz target: a decoder with its seed corpus.
@@ -59,8 +60,8 @@ impl Target {
         TARGETS.iter().find(|target| target.name == name)
     }
 
-    /// Initializes the process-wide lazy tables, and returns the seed corpus. Call this before
-    /// [`Self::run`].
+    /// Returns the seed corpus, and runs the decoder once to initialize its lazy statics. Call this
+    /// before [`Self::run`], so that the statics don't count towards the memory limit.
     #[must_use]
     pub fn init_seeds(&self) -> Vec<Vec<u8>> {
         (self.decode)(&[]);
@@ -76,7 +77,7 @@ impl Target {
         let peak = allocation_counter::measure(|| accepted = (self.decode)(input)).bytes_max;
         let limit = MEMORY_BASE_BYTES + MEMORY_PER_INPUT_BYTE * input.len() as u64;
         let len = input.len();
-        assert!(peak <= limit, "{len} bytes take {peak} bytes of memory: at most {limit}");
+        assert!(peak <= limit, "decoding {len} bytes used {peak} bytes; the limit is {limit}");
         accepted
     }
 }

@@ -1,7 +1,7 @@
 //! The seed corpus: golden files and archived data directories of other tests, and the examples of
 //! the manual.
 
-#![allow(clippy::disallowed_methods)] // they are files of the source tree
+#![allow(clippy::disallowed_methods)] // the seeds are read from the real source tree
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,8 +23,8 @@ fn read_text(name: &str) -> String {
     std::fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// Reads a golden file of the state machine as hex-decoded names and values. A name that is not
-/// hexadecimal becomes empty.
+/// Reads a golden file of the state machine, in which each line has a name and a value. Returns
+/// both hex-decoded. A name that is not hexadecimal is returned as empty.
 pub fn golden(name: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
     let text = read_text(&format!("core/tests/golden/{name}"));
     let lines = text.lines().filter_map(|line| line.rsplit_once(' '));
@@ -40,7 +40,8 @@ fn extract_files(archive: &str, pattern: &str) -> Vec<Vec<u8>> {
         let output = Command::new("tar").args(options).arg("-f").arg(path(archive)).output();
         output.expect("tar runs").stdout
     };
-    let listing = String::from_utf8(tar(&["-tz"])).expect("names are text");
+
+    let listing = String::from_utf8(tar(&["-tz"])).expect("file names should be UTF-8");
     let files = listing.lines().filter(|name| name.contains(pattern));
     files.map(|name| tar(&["-xzO", name])).collect()
 }
@@ -71,7 +72,7 @@ pub fn rows() -> Vec<Vec<u8>> {
     rows.map(|(key, value)| [&[key.len() as u8][..], &key, &value].concat()).collect()
 }
 
-/// Returns the examples of the operation reference, each as a pipeline request.
+/// Returns the example requests from the API reference, each wrapped in a JSON pipeline request.
 pub fn json() -> Vec<Vec<u8>> {
     let services = ["Token", "Revocation", "Session", "Lock", "Record", "Transaction"];
     let mut seeds = Vec::new();
@@ -83,13 +84,17 @@ pub fn json() -> Vec<Vec<u8>> {
             let request =
                 rest.split("request = '''").nth(1).and_then(|tail| tail.split("'''").next());
             let Some(request) = request else { continue };
-            // "<fence of …>" is a placeholder for a value from an earlier response.
+
+            // The examples contain placeholders such as "<fence of …>" for values from earlier
+            // responses. Replace each placeholder with an arbitrary number.
             let mut parts = request.split("\"<");
             let mut request = parts.next().unwrap_or_default().to_owned();
             for part in parts {
                 request.push_str("\"4096");
                 request.push_str(part.split_once('>').map_or(part, |(_, rest)| rest));
             }
+
+            // The operation's JSON field is its name in lower camel case.
             let (first, rest) = name.split_at(1);
             let name = first.to_lowercase() + rest;
             seeds.push(format!(r#"{{"operations":[{{"{name}":{request}}}]}}"#).into_bytes());
@@ -107,6 +112,7 @@ pub fn forms() -> Vec<Vec<u8>> {
 }
 
 pub fn proxies() -> Vec<Vec<u8>> {
+    // The same PROXY protocol header, in version 2 (binary) and in version 1 (text).
     let mut binary = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c".to_vec();
     binary.extend([192, 0, 2, 1, 192, 0, 2, 2, 0x12, 0x34, 1, 0xbb]);
     vec![b"PROXY TCP4 192.0.2.1 192.0.2.2 4660 443\r\n".to_vec(), binary]
@@ -139,6 +145,8 @@ pub fn segments() -> Vec<Vec<u8>> {
     let golden: String = read_text("storage/tests/log/format-1.hex").split_whitespace().collect();
     let mut segments = extract_files("cli/tests/kept/data-9aea81b.tar.gz", "data/log/log-");
     segments.push(hex::decode(&golden).expect("hex"));
+
+    // Strip trailing zeros to keep the seeds small. The fuzz target pads its input again.
     for segment in &mut segments {
         segment.truncate(segment.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
     }
@@ -167,10 +175,12 @@ pub fn backups() -> Vec<Vec<u8>> {
             let meta = Meta::default();
             Ok(Header { cluster, node: 1, meta, made_at, rows, release }.encode())
         };
+
         let from = Path::new("/node/base");
         let to = Path::new("/node/backup");
         let written = write_backup(disk.as_ref(), from, to, &backup::strip, &header);
-        written.expect("a whole base").0.read_all().expect("it was just written")
+        written.expect("the base file should be valid").0.read_all().expect("it was just written")
     };
+
     bases().into_iter().map(backup).collect()
 }

@@ -1,5 +1,5 @@
-//! Fuzzes log entries and rows. Every node applies and reads the same ones, so a panic or an error
-//! here would stop the whole cluster.
+//! Fuzz targets for log entries and rows. All nodes apply the same entries and read the same rows,
+//! so a panic or an error here would stop the whole cluster.
 
 use std::sync::{Arc, LazyLock};
 
@@ -21,7 +21,7 @@ use crate::seeds::golden;
 /// The timestamp that the golden files use.
 const STAMP: UnixMs = UnixMs(1_800_000_000_000);
 
-/// Requests replies, encodes them and discards them.
+/// A reply sink that encodes each reply, to exercise the encoder, and then discards it.
 struct DiscardingReplies;
 
 impl Replies for DiscardingReplies {
@@ -40,13 +40,15 @@ static STATE: LazyLock<(Meta, MemTables)> = LazyLock::new(|| {
     let (_, meta) = golden_rows.pop().expect("the file ends with the counters");
     let mut tables = MemTables::new();
     golden_rows.into_iter().for_each(|(key, value)| tables.put(key, value));
+
     let mut machine = Machine::restore(&codec::decode(&meta, meta.len()).expect("counters"));
     let raise = Operation::RaiseLevel(Level::KNOWN);
     let raise =
         new_entry(vec![Arc::new(Command { tenant: None, request: None, operation: raise })]);
     machine
         .apply(&mut tables, LogIndex(1_000), &raise, &mut DiscardingReplies)
-        .expect("it is applied");
+        .expect("raising the level should succeed");
+
     (machine.meta().clone(), tables)
 });
 
@@ -54,33 +56,40 @@ fn new_entry(commands: Vec<Arc<Command>>) -> Entry {
     Entry { stamp: STAMP, lease_advance: DurationMs(1), commands }
 }
 
-/// Applies commands that a node has admitted. Every node must read the same entry.
+/// Puts validated commands into a log entry, asserts that the entry is unchanged after encoding and
+/// decoding, and applies it.
 pub fn propose(mut commands: Vec<Arc<Command>>) {
     commands.truncate(BATCH_COMMANDS_MAX);
     let entry = new_entry(commands);
+
     match codec::decode_entry(&codec::encode_entry(&entry)) {
-        Ok(read) => assert!(read == entry, "another entry is read: {entry:?}"),
-        // Real batches are never this large.
+        Ok(read) => assert!(read == entry, "the entry did not round-trip: {entry:?}"),
+        // A real leader limits the size of its batches, so this error is not a bug.
         Err(DecodeError::TooLarge { .. }) => return,
         Err(error) => panic!("{error}: {entry:?}"),
     }
+
     apply(&entry);
 }
 
-/// Applies an entry, and checks the rows that it leaves.
+/// Applies an entry to a copy of the initial state. Asserts that the state's digest is still
+/// correct, and that every row can be decoded.
 fn apply(entry: &Entry) {
     let (meta, tables) = &*STATE;
     let mut machine = Machine::restore(meta);
     let mut tables = tables.clone();
+
     match machine.apply(&mut tables, LogIndex(1_001), entry, &mut DiscardingReplies) {
         Ok(()) => {}
-        // This release stops where a later one has raised the level.
+        // A node is expected to stop if an entry raises the level beyond what its release supports.
         Err(ApplyError::UnsupportedLevel(_)) => return,
-        Err(error) => panic!("every node stops: {error}"),
+        Err(error) => panic!("this entry would stop every node: {error}"),
     }
+
     let digests = tables.rows().map(|(key, value)| row_digest(key, value));
     let digest = digests.fold(0, u128::wrapping_add);
-    assert_eq!(digest, machine.meta().rows, "the digest is not that of the rows");
+    assert_eq!(digest, machine.meta().rows, "the stored digest does not match the rows");
+
     for (key, value) in tables.rows() {
         inspect::check(key, value)
             .unwrap_or_else(|error| panic!("{error}: {}", inspect::json(key, value)));
@@ -90,6 +99,7 @@ fn apply(entry: &Entry) {
 /// Decodes the input as a reply and as an entry, and applies the entry. Returns whether the entry
 /// was valid.
 pub fn entry(input: &[u8]) -> bool {
+    // Build the state during the warm-up call, so that it doesn't count towards the memory limit.
     LazyLock::force(&STATE);
     let _ = codec::decode::<Reply>(input, input.len());
     codec::decode_entry(input).is_ok_and(|entry| {
@@ -103,9 +113,12 @@ pub fn row(input: &[u8]) -> bool {
     let Some((len, rest)) = input.split_first() else { return false };
     let (key, value) = rest.split_at(rest.len().min(usize::from(*len)));
     let value = Bytes::copy_from_slice(value);
+
     let readable = inspect::check(key, &value).is_ok();
     let json: serde_json::Value = serde_json::from_str(&inspect::json(key, &value)).expect("JSON");
     assert_eq!(readable, json.get("damaged").is_none(), "{json}");
+
+    // The other row decoders may reject the row, but must not panic.
     let _ = (inspect::payload(key, &value), inspect::tenant_of(key), backup::strip(key, &value));
     let _ = Survey::default().add(key, &value);
     readable

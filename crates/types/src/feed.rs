@@ -7,20 +7,20 @@ use crate::ids::{ClientId, DeviceId, FamilyId, Jti, Position, SessionId, Subject
 use crate::limits;
 use crate::reply::{EventKind, RevocationCause};
 
-/// The revocations and resumptions of one command.
+/// An entry of the revocation feed: all changes that one command caused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedEntry {
     /// The command's position. Entries are sorted by position, without duplicates.
     pub position: Position,
     /// When the command was applied.
     pub at: UnixMs,
-    /// When all access tokens that the entry could affect have expired.
+    /// The time by which every access token that this entry could affect will have expired.
     pub until: UnixMs,
     /// The changes, in order.
     pub changes: Vec<Change>,
 }
 
-/// A change to the revocations in force.
+/// One change in a [`FeedEntry`], such as a revocation, a suspension or a resumption.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Change {
@@ -36,15 +36,15 @@ pub enum Change {
         /// The session that was ended.
         session: SessionId,
     },
-    /// All matching logins that began before this position were revoked.
+    /// All matching logins that began before the entry's position were revoked.
     Cutoff {
-        /// The subject, if named.
+        /// The subject that logins must match; `None` matches any subject.
         subject: Option<SubjectId>,
-        /// The client, if named.
+        /// The client that logins must match; `None` matches any client.
         client: Option<ClientId>,
-        /// The device, if named.
+        /// The device that logins must match; `None` matches any device.
         device: Option<DeviceId>,
-        /// The session, if named.
+        /// The session that logins must match; `None` matches any session.
         session: Option<SessionId>,
         /// The families and sessions that the cutoff spares.
         except: Except,
@@ -58,7 +58,7 @@ pub enum Change {
     AccessTokenRevoked {
         /// The token's `jti`.
         jti: Jti,
-        /// The client that it was issued to.
+        /// The client that the token was issued to.
         client: ClientId,
     },
     /// A root was suspended.
@@ -71,12 +71,14 @@ pub enum Change {
         /// The resumed root.
         what: Suspendable,
     },
-    /// An event that is not a revocation, for the receivers of streams.
+    /// An event other than a revocation, such as a password change. Only Shared Signals receivers
+    /// get it.
     Signal(Box<Signal>),
-    /// The sessions and families that an earlier cutoff ended, for the receivers of streams.
+    /// The list of sessions and families that an earlier cutoff revoked. Only Shared Signals
+    /// receivers get it.
     Ended(Box<Ended>),
-    /// The target of the next change had already ended for another reason, and receivers were
-    /// notified then.
+    /// A marker that applies to the next change in the entry. The login that the next change
+    /// revokes had already ended for another reason, and receivers were notified at that time.
     WasOver {
         /// Whether OAuth clients with back-channel logout were notified, too.
         clients_know: bool,
@@ -99,7 +101,8 @@ impl FeedEntry {
     }
 }
 
-/// Returns when an entry can be removed that was created `at` and is relevant until `until`.
+/// Returns when a feed entry can be removed. `at` is the entry's creation time, and `until` is the
+/// time by which all affected access tokens have expired.
 #[inline]
 pub fn retention_end(at: UnixMs, until: UnixMs) -> UnixMs {
     until.max(at.plus(limits::FEED_RETENTION))
@@ -169,9 +172,10 @@ impl Change {
 /// The sessions and families that a cutoff ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {
-    /// The sessions of the cutoff's subject, or the session that the cutoff names.
+    /// The revoked sessions: those of the cutoff's subject, or the single session that it targets.
     pub sessions: Vec<SessionId>,
-    /// The families, if the cutoff spared some. Otherwise its criteria identify them.
+    /// The revoked families. They are listed only if the cutoff had exceptions, because otherwise
+    /// the cutoff's criteria are enough to identify them.
     pub families: Vec<FamilyId>,
     /// Whether the cutoff spared some families or sessions.
     pub but_for_some: bool,
@@ -181,11 +185,12 @@ pub struct Ended {
     pub subject: Option<SubjectId>,
 }
 
-/// The oldest tokens that a view can check.
+/// The start of the revocation history that a view retains. The view cannot check access tokens
+/// that are older.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Horizon {
-    /// The earliest `iat`.
+    /// The earliest issue time (`iat`) of a token that the view can check.
     pub issued_at: UnixMs,
-    /// The lowest `jpos` of a token without `iat`.
+    /// The lowest position (`jpos`) that the view can check. Used for tokens without `iat`.
     pub position: Position,
 }

@@ -138,9 +138,12 @@ fn check_text(what: &'static str, text: &str) -> Result<(), IdError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(IdError::TooLong { what, len: text.len() });
     }
+
+    // Fast path: printable ASCII contains no control characters.
     if text.bytes().all(|b| (b' '..0x7f).contains(&b)) {
         return Ok(());
     }
+
     match text.char_indices().find(|(_, c)| c.is_control()) {
         Some((at, _)) => Err(IdError::Control { what, at }),
         None => Ok(()),
@@ -148,7 +151,7 @@ fn check_text(what: &'static str, text: &str) -> Result<(), IdError> {
 }
 
 text_ids! {
-    /// A tenant: the unit of isolation. Every key starts with it.
+    /// A tenant's name. Tenants are isolated from each other: the keys of their rows start with it.
     TenantId "tenant"
     /// The user (`sub`, OpenID Connect Core §2) that a family belongs to.
     SubjectId "subject"
@@ -163,9 +166,9 @@ text_ids! {
     /// A single sign-on session at the authorization server (`sid`, OpenID Connect Front-Channel
     /// Logout §3).
     SessionId "session"
-    /// A grant: a name that records and families belong to. It has no row of its own.
+    /// The name of a grant, which groups records and families. The grant itself is not stored.
     GrantId "grant"
-    /// A lock, by a name on which its callers agree.
+    /// The name of a lock. Callers that use the same name compete for the same lock.
     LockName "lock"
     /// The holder of a lock, or a caller that waits for it. Fences distinguish holders with the
     /// same name.
@@ -174,11 +177,12 @@ text_ids! {
     Jti "jti"
     /// A kind of records: authorization codes, pushed requests, clients, …
     RecordKind "record kind"
-    /// The issuer of a proof (`iss`, RFC 7519 §4.1.1).
+    /// The issuer (`iss`, RFC 7519 §4.1.1) of a single-use proof that `SeenOnce` checks.
     IssuerId "issuer"
 }
 
-/// Returns the keys of a cutoff as strings, in the order of its mask's bits.
+/// Returns subject, client, device and session as strings, in the order of the bits in
+/// [`crate::mask`].
 #[inline]
 pub fn cutoff_keys<'a>(
     subject: Option<&'a SubjectId>,
@@ -191,8 +195,8 @@ pub fn cutoff_keys<'a>(
     [subject, client, device.map(DeviceId::as_str), session.map(SessionId::as_str)]
 }
 
-/// Reads exactly `N` bytes, raw or as hexadecimal. It copies them at once; derived code would read
-/// each byte separately.
+/// A serde visitor for exactly `N` bytes, raw or hexadecimal. It copies all bytes at once, whereas
+/// a derived implementation would deserialize them one by one.
 struct FixedBytes<const N: usize>;
 
 impl<const N: usize> de::Visitor<'_> for FixedBytes<N> {
@@ -270,14 +274,16 @@ byte_ids! {
     ClusterId "cluster id"
 }
 
-/// Digest of a record's key or of a value to compare: the first 16 bytes of a SHA-256, or of an
-/// HMAC if the plain text could be guessed. It can't be printed, because the digest of a code is
-/// enough to find its record.
+/// The digest of a record's key, or of a precondition's value. It is the first 16 bytes of a
+/// SHA-256, or of an HMAC if the plain text could be guessed.
+///
+/// `Debug` hides the bytes, because the digest of an authorization code is enough to look up its
+/// record.
 #[derive(Clone, Copy, Eq, PartialOrd, Ord)]
 pub struct KeyDigest(pub [u8; 16]);
 
-/// First 16 bytes of the SHA-256 of a token's secret. It can't be printed, so logs never contain
-/// one.
+/// The first 16 bytes of the SHA-256 of a token's secret. `Debug` hides the bytes, to keep them out
+/// of logs.
 #[derive(Clone, Copy, Eq)]
 pub struct SecretDigest(pub [u8; 16]);
 
@@ -322,7 +328,7 @@ macro_rules! secret_bytes {
 }
 secret_bytes!(SecretDigest, Mac, KeyDigest);
 
-/// Number of a tenant's key. Keys are only added, never removed.
+/// The id of one of a tenant's MAC keys. Keys are only added, never removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Kid(pub u16);
 
@@ -357,8 +363,8 @@ display_as_number!(Position, Fence);
 macro_rules! fixed_counter {
     ($($name:ident),*) => {$(
         impl Serialize for $name {
-            /// Eight bytes, little endian; a string in human-readable formats, as JSON numbers lose
-            /// digits.
+            /// Writes eight little-endian bytes. Human-readable formats get a string, because JSON
+            /// numbers can't represent every `u64` exactly.
             fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
                 if to.is_human_readable() {
                     return to.collect_str(&self.0);
@@ -403,9 +409,11 @@ impl Position {
     }
 }
 
-/// Fencing token of a lock: the position of the command that granted it. Every later grant of the
-/// same lock has a larger one, even after a restore. The resource that the lock protects must
-/// refuse requests with a smaller fence than the largest that it has seen.
+/// The fencing token of a lock: the position of the command that granted the lock. Every later
+/// holder gets a larger fence, even after a restore from a backup.
+///
+/// The protected resource must remember the largest fence that it has seen, and refuse requests
+/// with a smaller fence.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Fence(pub u64);
 
@@ -444,8 +452,9 @@ pub fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// An instant of lease time: milliseconds on the leaders' monotonic clocks since the cluster was
-/// created. It is never faster than real time, and stops while there is no leader.
+/// An instant of lease time, the clock by which locks expire. It counts the milliseconds that have
+/// passed on the leaders' monotonic clocks since the cluster was created. It never runs faster than
+/// real time, and stops while there is no leader.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize,
 )]

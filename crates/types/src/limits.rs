@@ -3,105 +3,117 @@
 
 use crate::ids::{self, DurationMs};
 
-/// Bytes of a text identifier: tenant, subject, client, device.
+/// Maximum size of a text identifier, such as a tenant, subject, client or device.
 pub const ID_BYTES_MAX: usize = ids::TEXT_BYTES_MAX;
-/// Bytes of a family's opaque payload.
+/// Maximum size of a family's payload.
 pub const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
-/// Attributes of a family.
+/// Maximum number of attributes of a family.
 pub const ATTRIBUTES_MAX: usize = 16;
-/// Bytes of an attribute's name.
+/// Maximum size of an attribute's name.
 pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 64;
-/// Bytes of an attribute's value.
+/// Maximum size of an attribute's value.
 pub const ATTRIBUTE_VALUE_BYTES_MAX: usize = 256;
-/// Bytes of the sealed successor in a rotation.
+/// Maximum size of the sealed successor in a rotation.
 pub const SEAL_BYTES_MAX: usize = 16 * 1024;
-/// Bytes of a key thumbprint (`jkt`, `x5t#S256`). Base64url of SHA-256 has 43 bytes; anything
-/// longer is not a thumbprint.
+/// Maximum size of a key thumbprint (`jkt`, `x5t#S256`). A SHA-256 in base64url needs 43 bytes.
 pub const THUMBPRINT_BYTES_MAX: usize = 64;
-/// Bytes of an address as text. An IPv6 address with a zone fits.
+/// Maximum size of an IP address as text, enough for an IPv6 address with a zone.
 pub const IP_BYTES_MAX: usize = 64;
-/// Bytes of the free-text reason of a revocation.
+/// Maximum size of the free-text reason of a revocation.
 pub const REASON_BYTES_MAX: usize = 256;
-/// Active predicates of a tenant. At the limit, the oldest one must be swept before another one is
-/// created. Until then the caller retries; it is never refused for good.
+/// Maximum number of a tenant's predicates whose sweep has not finished. At the limit, a caller
+/// that creates another predicate must retry until the oldest sweep is done.
 pub const PREDICATES_MAX: usize = 64;
 /// The number of active predicates at which sweeps start to run at shorter intervals.
 pub const PREDICATES_HIGH_WATERMARK: usize = PREDICATES_MAX / 2;
 /// How long a caller waits before it retries because of [`PREDICATES_MAX`].
 pub const PREDICATE_RETRY_DELAY: DurationMs = DurationMs(250);
-/// Families and sessions, together, that a revocation may spare.
+/// Maximum total number of families and sessions that a revocation may spare.
 pub const EXCEPTIONS_MAX: usize = 16;
-/// Commands in one log entry.
+/// Maximum number of commands in one log entry.
 pub const BATCH_COMMANDS_MAX: usize = 1_024;
-/// Rotations of one family that a tenant may allow in a burst.
+/// The largest burst that a tenant may configure for the rate limit on a family's rotations.
 pub const ROTATION_BURST_MAX: u32 = 1_000_000;
-/// Rotations of one family that a tenant may allow per second. The rate limit counts in
-/// milliseconds.
+/// The highest rate that a tenant may configure for a family's rotations. The rate limiter has a
+/// resolution of one millisecond, so it cannot represent a higher rate.
 pub const ROTATIONS_PER_S_MAX: u32 = 1_000;
-/// Encoded bytes of one log entry. A single command that is larger gets its own entry.
+/// Maximum encoded size of a batch of commands. A larger command gets a log entry of its own.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum [work](crate::budget::Work) of one command or read.
 pub const WORK_MAX: usize = 128 * 1024 * 1024;
-/// Work after which one step of a sweep, a listing or a pipeline ends.
+/// The work budget of one step of a sweep, a listing or a pipeline. The step stops when the budget
+/// is spent.
 pub const STEP_WORK_MAX: usize = 16 * 1024 * 1024;
-/// Work after which a log entry applies no more commands. A full batch of logins needs less.
+/// The work budget of one log entry. Once it is spent, the entry's remaining commands are not
+/// applied. A full batch of ordinary logins fits into this budget.
 pub const ENTRY_WORK_MAX: usize = 64 * 1024 * 1024;
 /// Nodes never throttle a command or read that needs at most this much work.
 pub const ORDINARY_WORK_MAX: usize = 64 * 1024;
-/// Predecessors that a family row remembers.
+/// The number of recently spent tokens that a family's row tracks in its ring buffer.
 pub const RING_LEN: usize = 4;
-/// Rows that one sweep entry may visit.
+/// Maximum number of rows that one sweep command may visit.
 pub const SWEEP_ROWS_MAX: u32 = 1_000;
-/// Bytes read and written after which a step of a subject's erasure or export ends. With its last
-/// read, a step stays below twice this limit.
+/// One step of erasing or exporting a subject's data stops after reading and writing this many
+/// bytes. Its last read may overshoot, but the total stays below twice this value.
 pub const SUBJECT_STEP_BYTES: usize = 1024 * 1024;
-/// Encoded bytes of one row: enough for the largest family, with room to spare.
+/// Maximum encoded size of one row. It is well above the size of the largest possible family.
 pub const ROW_BYTES_MAX: usize = 512 * 1024;
-/// Encoded bytes of one log entry that a node decodes: a full batch plus one large command.
+/// Maximum size of a log entry that a node decodes, enough for a full batch plus one large command.
 pub const ENTRY_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Keys of one tenant, retired ones included.
+/// Maximum number of MAC keys of one tenant, including retired keys.
 pub const TENANT_KEYS_MAX: usize = 64;
-/// Tenants of one cluster.
+/// Maximum number of tenants in a cluster.
 pub const TENANTS_MAX: usize = 4_096;
-/// Fewest generations that a family of opaque tokens may remember behind its head.
+/// The lowest value of the tenant setting `ancestors_max`, which is the number of spent generations
+/// that a family of opaque tokens remembers.
 pub const ANCESTORS_MIN: u32 = 16;
-/// Most generations that a family of opaque tokens may remember behind its head.
+/// The highest value of the tenant setting `ancestors_max`, which is the number of spent
+/// generations that a family of opaque tokens remembers.
 pub const ANCESTORS_MAX: u32 = 65_536;
-/// Tokens that may count as one generation, in addition to the one that won the rotation.
+/// Maximum number of aliases per generation. An alias is the successor from a concurrent refresh
+/// that lost the race, but is accepted in addition to the winner's successor.
 pub const ALIASES_MAX: u16 = 128;
-/// Maximum generations of an ended family that one visit of the sweep removes.
+/// Maximum number of generations of opaque tokens that the sweep deletes each time it visits an
+/// ended family.
 pub const ANCESTORS_RECLAIMED: usize = 250;
-/// Families that a cap may allow at once. One creation evicts at most this many, unless the subject
-/// was never capped before: see [`ROSTER_MEMBERS_MAX`].
+/// The highest allowed cap on active families. Creating a family evicts at most this many others.
+/// The exception is a subject's first cap, for which [`ROSTER_MEMBERS_MAX`] is the bound.
 pub const CAP_FAMILIES_MAX: u32 = 256;
-/// Families in the roster of a capped subject.
+/// Maximum number of families in a roster: the list of a subject's families that is kept to enforce
+/// caps.
 pub const ROSTER_MEMBERS_MAX: usize = 1_024;
-/// Families, inactive ones included, that are searched when a subject gets its first cap.
+/// Maximum number of families, active or not, that are scanned when a cap is first applied to a
+/// subject.
 pub const ROSTER_SEARCH_MAX: usize = 10_000;
-/// Families that are counted exactly. Above this, a count is a lower bound.
+/// Families are counted exactly up to this number. Beyond it, the count is only a lower bound.
 pub const COUNT_EXACT_MAX: u64 = 10_000;
-/// Maximum clients for which a tenant reports active families. The largest clients are reported.
+/// Maximum number of OAuth clients in a tenant's login statistics. The clients with the most active
+/// families are included.
 pub const COUNTED_CLIENTS_MAX: usize = 100;
-/// Families of one grant. Inactive ones count as long as they are listed.
+/// Maximum number of families of one grant, including inactive families that the grant still lists.
 pub const GRANT_FAMILIES_MAX: usize = 1_000;
-/// Length of a chain of families in which each was created from the previous one's token.
+/// Maximum length of a chain of token exchanges, in which each family is the parent of the next.
 pub const PARENTS_MAX: usize = 64;
-/// Authentication methods of one session.
+/// Maximum number of authentication methods (`amr`) of one session.
 pub const PROOF_METHODS_MAX: usize = 16;
-/// Distinct clients of the families that are bound to one session.
+/// Maximum number of distinct OAuth clients among the families that are bound to one session.
 pub const SESSION_CLIENTS_MAX: usize = 1_024;
-/// Maximum clients to notify in the reply to `EndSession`. Callers list the rest separately.
+/// Maximum number of OAuth clients that the reply to `EndSession` lists for logout notification.
+/// The caller gets the remaining clients from `ListSessionClients`.
 pub const NOTIFIED_CLIENTS_MAX: usize = 128;
-/// Approximate bytes of one page of a listing. The remaining rows go on the next page.
+/// Approximate maximum size of one page of a listing.
 pub const PAGE_BYTES_MAX: usize = 1024 * 1024;
-/// Rows of one page of a listing.
+/// Maximum number of rows in one page of a listing.
 pub const PAGE_ROWS_MAX: u32 = 1_000;
 
-/// A request older than this is refused as `STALE_REQUEST`. Its reply is remembered twice as long.
+/// A request older than this is refused as `STALE_REQUEST`. Replies are stored for twice this time,
+/// so that retries get the original reply.
 pub const REQUEST_TTL: DurationMs = DurationMs::from_secs(10 * 60);
-/// Once the successor has been in use for this long, its predecessor is no longer exchanged for it.
+/// Once a successor has been in use for this long, presenting its spent predecessor no longer
+/// returns the successor.
 pub const SUCCESSOR_SETTLE_TIME: DurationMs = DurationMs::from_secs(5);
-/// How long replies report the cause of an expiry or a revocation, before they become `NOT_FOUND`.
+/// How long an expired or revoked login stays stored. During this time, refusals report why the
+/// login ended. Afterwards they report `NOT_FOUND`.
 pub const RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 /// The login history records a refresh only after at least this much idle time.
 pub const LOGIN_IDLE_THRESHOLD: DurationMs = DurationMs::from_secs(4 * 60 * 60);
@@ -111,91 +123,103 @@ pub const GRACE_MAX: DurationMs = DurationMs::from_secs(60 * 60);
 pub const FAMILY_LIFETIME_MAX: DurationMs = DurationMs::from_secs(400 * 24 * 60 * 60);
 /// Longest access-token lifetime that a tenant may declare.
 pub const ACCESS_TTL_MAX: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
-/// How often the sweep visits the roster of a capped subject.
+/// The interval at which the sweep visits a subject's roster, the list of families that count
+/// towards its cap.
 pub const ROSTER_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// The largest clock difference between servers that check access tokens. A denial lasts this much
-/// longer than its token. A token that contains only its time of issue counts as older than a
-/// cutoff if it was issued up to this long after it.
+/// The tolerated clock skew between servers that check access tokens.
+///
+/// The revocation of an access token is kept for this long after the token expires. A cutoff also
+/// denies a token that was issued up to this long after the cutoff, if the token has an issue time
+/// but no position.
 pub const ACCESS_SKEW: DurationMs = DurationMs::from_secs(5);
-/// Highest age that a bounded read may allow. So a change that is older than this is visible to
-/// every bounded read.
+/// The maximum staleness that a bounded read may request. Every bounded read therefore sees all
+/// changes that are older than this.
 pub const BOUNDED_AGE_MAX: DurationMs = DurationMs::from_secs(60);
 /// How long a watcher of revocations may be disconnected and still continue where it stopped.
 pub const FEED_RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// Access tokens in one `CheckAccess`.
+/// Maximum number of access tokens in one `CheckAccess`.
 pub const ACCESS_CHECKS_MAX: usize = 256;
-/// How often the sweep visits a family that may have been rotated, to erase its seal.
+/// The interval at which the sweep visits a family, to erase the sealed successor that a rotation
+/// may have left in it.
 pub const SEAL_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
-/// Callers that wait for one lock.
+/// Maximum number of callers that wait for one lock.
 pub const LOCK_WAITERS_MAX: u32 = 10_000;
-/// Leases in one `Renew`.
+/// Maximum number of leases in one `Renew`.
 pub const RENEW_LEASES_MAX: usize = 256;
-/// Bytes of the sealed result of a single flight.
+/// Maximum size of the sealed result that a lock's holder publishes to its waiters (single flight).
 pub const RESULT_BYTES_MAX: usize = 64 * 1024;
-/// Shortest lease. With a shorter one, the round trip to the cluster would take most of it.
+/// Minimum duration of a lease. A shorter lease would be mostly used up by the round trip to the
+/// cluster.
 pub const LEASE_TTL_MIN: DurationMs = DurationMs(100);
 /// Longest lease. To hold a lock for longer, renew the lease.
 pub const LEASE_TTL_MAX: DurationMs = DurationMs::from_secs(60 * 60);
-/// Longest wait for a lock: as long as its request id is valid.
+/// Maximum time to wait for a lock. A wait cannot outlast the validity of its request id.
 pub const LOCK_WAIT_MAX: DurationMs = REQUEST_TTL;
-/// How long the result of a single flight may be returned.
+/// Maximum time for which the published result of a single flight stays available.
 pub const RESULT_TTL_MAX: DurationMs = DurationMs::from_secs(60 * 60);
 
-/// Bytes of a record's value.
+/// Maximum size of a record's value.
 pub const RECORD_VALUE_BYTES_MAX: usize = 256 * 1024;
-/// Records with one index key that are searched for the newest one.
+/// Maximum number of records that are scanned to find the newest record with a given index key.
 pub const NEWEST_RECORDS_MAX: usize = 1_000;
-/// Index keys of a record.
+/// Maximum number of index keys of a record.
 pub const INDEX_KEYS_MAX: usize = 8;
-/// Preconditions of a record.
+/// Maximum number of preconditions of a record.
 pub const PRECONDITIONS_MAX: usize = 8;
-/// Bytes of a precondition's name.
+/// Maximum size of a precondition's name.
 pub const PRECONDITION_NAME_BYTES_MAX: usize = 64;
-/// Record kinds of one tenant that have settings of their own.
+/// Maximum number of record kinds for which a tenant has custom settings.
 pub const RECORD_KINDS_MAX: usize = 256;
-/// Kinds of records that nodes check locally.
+/// Maximum number of record kinds for which local checks can be enabled.
 pub const LOCAL_KINDS_MAX: usize = 64;
-/// Longest lifetime of a record that expires at all.
+/// Maximum lifetime of a record. It does not apply to records without an expiry time.
 pub const RECORD_LIFETIME_MAX: DurationMs = FAMILY_LIFETIME_MAX;
-/// How long a record with roots can be kept after its expiry. Cutoffs stay in force for longer than
-/// such a record exists.
+/// Maximum time for which an expired record is retained if it has roots, such as a subject. This
+/// bound ensures that a cutoff outlives every record that it revokes.
 pub const RECORD_KEPT_MAX: DurationMs = FAMILY_LIFETIME_MAX;
-/// Longest window in which misses are counted.
+/// The longest window that can be configured for the rate limit on failed record lookups.
 pub const ATTEMPTS_WINDOW_MAX: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// Maximum misses per window that a tenant may allow. Each distinct guesser takes one row.
+/// The highest number of failed record lookups per window that a tenant may allow. It bounds
+/// storage, because each distinct source of failed lookups needs one row.
 pub const ATTEMPTS_MISSES_MAX: u32 = 1_000_000;
-/// Records that one `CollectExpired` may delete.
+/// Maximum number of records that one `CollectExpired` may delete.
 pub const COLLECT_ROWS_MAX: u32 = 1_000;
-/// Records that one visit of the sweep may process for a cut on an index key.
+/// Maximum number of records that the sweep reclaims in one visit, after `DeleteRecords` has
+/// deleted them by index key.
 pub const CUT_ROWS_MAX: u32 = 250;
-/// Index entries that one search for records of an index key reads.
+/// Maximum number of index entries that one scan reads when it looks up records by index key.
 pub const FIND_ROWS_MAX: usize = 64;
-/// Comparisons of a transaction.
+/// Maximum number of comparisons in a transaction.
 pub const TRANSACTION_COMPARISONS_MAX: usize = 32;
-/// Operations in one branch of a transaction.
+/// Maximum number of operations in one branch of a transaction.
 pub const TRANSACTION_OPERATIONS_MAX: usize = 32;
-/// Encoded bytes of all replies in a transaction: they are remembered in one row.
+/// Maximum encoded size of all replies in a transaction. They must fit into one row, where they are
+/// stored for retries.
 pub const TRANSACTION_REPLY_BYTES_MAX: usize = 384 * 1024;
-/// Databases of a tenant for keys of the Redis protocol.
+/// The number of Redis databases (`SELECT`) that each tenant has.
 pub const KEY_DATABASES: u8 = 16;
 /// Maximum length of a Redis key name.
 pub const KEY_NAME_BYTES_MAX: usize = 16 * 1024;
-/// Maximum length of a name that is stored inline in its row's key. Levels below 13 refuse longer
-/// names.
+/// A Redis key name of up to this size is stored inline in its row's key. Below cluster level 13,
+/// longer names are refused.
 pub const KEY_SHORT_NAME_BYTES: usize = 1_024;
-/// Bytes of a string, or of one element of a collection. It also limits a hash that belongs to a
-/// user, and any collection below level 13. Their elements count with [`KEY_ELEMENT_BYTES`] more.
+/// Maximum size of a Redis string, or of one element of a collection.
+///
+/// The limit applies to a whole collection if it is a hash that belongs to a user, or if the
+/// cluster level is below 13. Each element then counts as its size plus [`KEY_ELEMENT_BYTES`].
 pub const KEY_VALUE_BYTES_MAX: usize = 256 * 1024;
 /// The overhead per element that counts towards [`KEY_VALUE_BYTES_MAX`].
 pub const KEY_ELEMENT_BYTES: usize = 8;
 /// Maximum total size of the replies to one `RunKeys`, which are stored in one row.
 pub const KEY_ANSWER_BYTES_MAX: usize = 384 * 1024;
-/// Bytes of the values that one command on keys reads, or all commands of one `RunKeys`.
+/// Maximum total size of the values that one Redis command, or one `RunKeys` batch, may read.
 pub const KEY_READ_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A `RunKeys` older than this is refused. Its reply is remembered twice as long.
+/// A batch of Redis commands (`RunKeys`) older than this is refused. Replies are stored for twice
+/// this time, so that retries get the original reply.
 pub const KEYS_TTL: DurationMs = DurationMs::from_secs(10);
-/// How long an import is refused for an opaque token that was unknown when it was revoked.
+/// If a caller revokes an opaque token that the store doesn't know, importing that token is refused
+/// for this long.
 pub const UNKNOWN_TOKEN_TTL: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
 /// How long writes to a Redis key are blocked after its user's revocation, if logins may reuse key
 /// names.
@@ -203,47 +227,49 @@ pub const KEY_ENDED_REUSED: DurationMs = DurationMs::from_secs(10);
 /// How long writes to a Redis key are blocked after its user's revocation, if each login gets a new
 /// key name.
 pub const KEY_ENDED_UNIQUE: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
-/// How long a session can't be saved again after its app's logout or its expiry, if its entry of
-/// `redis_subjects` has `names=unique`.
+/// How long writes to a Redis session key are blocked after the app has deleted the key, or the key
+/// has expired. Applies only to entries of `redis_subjects` with `names=unique`.
 pub const KEY_LOGGED_OUT: DurationMs = DurationMs::from_secs(60 * 60);
-/// Maximum random elements that one command may request if it allows duplicates.
+/// Maximum number of random elements that a Redis command such as `SRANDMEMBER` may request with a
+/// negative count, which allows duplicates.
 pub const KEY_CHOICES_MAX: usize = 10_000;
-/// Rows that one visit of the sweep may read to remove flushed keys.
+/// Maximum number of rows that the sweep reads in one visit to reclaim the keys of a flushed Redis
+/// database.
 pub const FLUSH_ROWS_MAX: usize = 100;
 /// Longest time that the store remembers a proof for `SeenOnce`.
 pub const SEEN_LIFETIME_MAX: DurationMs = FAMILY_LIFETIME_MAX;
-/// Identities that may call the store.
+/// Maximum number of caller identities in a cluster.
 pub const IDENTITIES_MAX: usize = 1_000;
-/// Certificate names of one identity.
+/// Maximum number of certificate names of one identity.
 pub const IDENTITY_CERTIFICATES_MAX: usize = 16;
-/// Keys of one identity, including ended ones.
+/// Maximum number of API keys of one identity, including keys that are no longer valid.
 pub const IDENTITY_KEYS_MAX: usize = 16;
-/// Roles of one identity, each in one tenant or in all.
+/// Maximum number of role assignments of one identity. Each covers one tenant or all tenants.
 pub const IDENTITY_GRANTS_MAX: usize = 256;
-/// OAuth clients of all tenants.
+/// Maximum number of registered OAuth clients, across all tenants.
 pub const OAUTH_CLIENTS_MAX: usize = 10_000;
-/// Secrets of one OAuth client, including ended ones.
+/// Maximum number of secrets of one OAuth client, including secrets that are no longer valid.
 pub const OAUTH_SECRETS_MAX: usize = 16;
-/// Keys of one issuer, including those that no longer sign.
+/// Maximum number of signing keys of one issuer, including retired keys.
 pub const SIGNING_KEYS_MAX: usize = 16;
-/// Bytes of an issuer's or receiver's URL.
+/// Maximum size of an issuer's or receiver's URL.
 pub const URL_BYTES_MAX: usize = 1_024;
-/// Streams of one tenant.
+/// Maximum number of streams of one tenant.
 pub const STREAMS_MAX: usize = 1_000;
 /// At the stream limit, a new stream may replace a stream whose receiver has acknowledged nothing
 /// for this long.
 pub const STREAM_ABANDONED_AFTER: DurationMs = DurationMs::from_secs(28 * 24 * 60 * 60);
-/// Bytes of all texts of one stream.
+/// Maximum total size of the text fields of one stream.
 pub const STREAM_BYTES_MAX: usize = 8 * 1024;
-/// Maximum sessions and families that one feed change lists as ended by a cutoff.
+/// Maximum number of sessions and families that one feed change lists as revoked by a cutoff.
 pub const ENDED_MAX: usize = 100;
-/// Later events that a stream's receiver may acknowledge before an earlier one.
+/// Maximum number of events that a stream's receiver may acknowledge out of order.
 pub const ACKNOWLEDGED_AHEAD_MAX: usize = 1_024;
-/// Bytes of a signal's content.
+/// Maximum size of a signal's JSON details.
 pub const SIGNAL_BYTES_MAX: usize = 16 * 1024;
-/// Access tokens in one status list.
+/// The number of access tokens that one status list covers.
 pub const STATUS_LIST_LEN: u64 = 1 << 20;
-/// Members whose certificate names are kept.
+/// Maximum number of cluster members whose certificate names are stored.
 pub const MEMBERS_MAX: usize = 1_000;
-/// Audit log chains, including those of removed nodes.
+/// Maximum number of audit log chains that the cluster tracks, including those of removed nodes.
 pub const AUDIT_CHAINS_MAX: usize = 1_000;

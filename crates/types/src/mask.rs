@@ -1,4 +1,4 @@
-//! Masks of cutoffs: each bit states that a cutoff names a subject, client, device or session.
+//! Bit masks that record which fields a cutoff matches on: subject, client, device and session.
 
 /// The cutoff names a subject.
 pub const SUBJECT: u8 = 1;
@@ -8,13 +8,14 @@ pub const CLIENT: u8 = 2;
 pub const DEVICE: u8 = 4;
 /// The cutoff names a session.
 pub const SESSION: u8 = 8;
-/// The name of each bit of a mask, in the order of the names in a key.
+/// Each bit with the name of its field, in the order in which the fields appear in a row's key.
 pub const BIT_NAMES: [(u8, &str); 4] =
     [(SUBJECT, "subject"), (CLIENT, "client"), (DEVICE, "device"), (SESSION, "session")];
-/// The number of masks.
+/// The number of possible masks: all combinations of the four bits.
 pub const MASK_COUNT: u8 = 16;
 
-/// Returns the names that a mask selects; `None` if one of them is missing.
+/// Keeps the entries of `names` (subject, client, device, session) whose bit is set in `mask`, and
+/// clears the other entries. Returns `None` if a selected entry is missing.
 #[inline]
 pub fn masked(names: [Option<&str>; 4], mask: u8) -> Option<[Option<&str>; 4]> {
     let mut selected = [None; 4];

@@ -1,4 +1,4 @@
-//! The queries and results of reads of families.
+//! Query and result types for reading families.
 
 use std::sync::Arc;
 
@@ -26,19 +26,21 @@ pub struct FamilyView {
     pub client: ClientId,
     /// The device that the family was issued to.
     pub device: Option<DeviceId>,
-    /// The session that it is bound to.
+    /// The session that the family is bound to.
     pub session: Option<SessionId>,
-    /// Whether the authorization server mints its tokens; if not, they are native.
+    /// Whether the family uses opaque tokens, which the authorization server generates, instead of
+    /// native tokens.
     pub opaque: bool,
-    /// The keys that its tokens are bound to.
+    /// The thumbprints of the DPoP key and client certificate that the family's tokens are bound
+    /// to.
     pub binding: Binding,
-    /// The address that was last seen.
+    /// The IP address from which the family was last used.
     pub ip: Option<Arc<str>>,
     /// The family's attributes, sorted by name.
     pub attributes: Vec<(Arc<str>, Arc<str>)>,
     /// The caller's data, which the store does not interpret.
     pub payload: Bytes,
-    /// Version for `UpdateFamily`.
+    /// The current version. Pass it to `UpdateFamily` to detect concurrent changes.
     pub version: u64,
     /// The generation of the newest token.
     pub generation: Generation,
@@ -46,25 +48,27 @@ pub struct FamilyView {
     pub created: Position,
     /// When the family was created.
     pub created_at: UnixMs,
-    /// The position that cutoffs are compared with.
+    /// The position at which the login began. A matching cutoff at a later position revokes the
+    /// family.
     pub origin: Position,
-    /// The position that `RequireReauthentication` is compared with, if known.
+    /// The position at which the user authenticated, if known. A `RequireReauthentication` at a
+    /// later position revokes the family.
     pub authenticated_at: Option<Position>,
     /// Time of the last rotation, or of creation.
     pub rotated_at: UnixMs,
-    /// When its absolute lifetime ends.
+    /// When the family's absolute lifetime ends.
     pub expires_at: UnixMs,
     /// When the family expires unless it is rotated first.
     pub idle_expires_at: UnixMs,
-    /// The grant that it belongs to.
+    /// The grant that the family belongs to.
     #[serde(default)]
     pub grant: Option<GrantId>,
-    /// The family whose token was exchanged for this one.
+    /// The parent family, if this family was created by exchanging one of the parent's tokens.
     #[serde(default)]
     pub parent: Option<FamilyId>,
-    /// Grace window.
+    /// How long after a rotation the spent token may be presented again without counting as reuse.
     pub grace: DurationMs,
-    /// Whether grace lasts until the successor is first used, if that is later.
+    /// Whether the grace period is extended until the successor is first used.
     pub grace_until_used: bool,
     /// Why the family is not active; `None` if it is active.
     pub dead: Option<Refusal>,
@@ -94,11 +98,13 @@ impl FamilyQuery {
     /// Returns a hash of the query, which binds a page token to the query that produced it.
     ///
     /// Page tokens pass between nodes of different releases, so the hashed bytes must not change.
-    /// They equal form 1 of the codec in `jeton-core`, where a test compares the two.
+    /// They match version 1 of the storage encoding in `jeton-core`, which a test in that crate
+    /// verifies.
     #[must_use]
     pub fn digest(&self, tenant: &TenantId) -> u128 {
         const FORM: u8 = 1;
         let Self { subject, client, device, session, attributes, include_dead, grant } = self;
+
         let mut bytes = vec![FORM];
         push_text(&mut bytes, tenant.as_str());
         for name in
@@ -109,16 +115,20 @@ impl FamilyQuery {
                 push_text(&mut bytes, name);
             }
         }
+
         push_length(&mut bytes, attributes.len());
         for (name, value) in attributes {
             push_text(&mut bytes, name);
             push_text(&mut bytes, value);
         }
         bytes.push(u8::from(*include_dead));
-        // Queries without newer fields must have the same digest as in earlier releases.
+
+        // `grant` was added later. It is hashed only if set, so that a query without it has the
+        // same digest as in earlier releases.
         if let Some(grant) = grant {
             push_text(&mut bytes, grant.as_str());
         }
+
         xxh3_128(&bytes)
     }
 }
@@ -128,7 +138,8 @@ fn push_text(bytes: &mut Vec<u8>, text: &str) {
     bytes.extend_from_slice(text.as_bytes());
 }
 
-/// Appends a length as one byte, or as a marker followed by two or four bytes.
+/// Appends a length as a variable-length integer: one byte up to 250, and otherwise the marker 251
+/// or 252 followed by two or four bytes.
 fn push_length(bytes: &mut Vec<u8>, length: usize) {
     match length {
         0..=250 => bytes.push(length as u8),

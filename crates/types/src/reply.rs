@@ -1,8 +1,9 @@
 //! The replies of the state machine, and the events that it raises.
 //!
-//! A [`Refusal`] is a regular reply, not a failure: the machine evaluated the command and changed
-//! only what the command's rule allows. Append new variants, never insert them: rows contain
-//! remembered replies.
+//! A [`Refusal`] is a regular reply, not a failure: the state machine evaluated the command and
+//! decided against it. A refusal has only the side effects that the command's rule defines.
+//!
+//! Add new variants only at the end of an enum, because replies are stored in rows for retries.
 
 mod lock;
 mod login;
@@ -75,10 +76,10 @@ pub enum Done {
     TenantCreated,
     /// The new settings are in force.
     TenantSet {
-        /// Version of the settings for the next change.
+        /// The new version of the settings, which the next change must pass.
         version: u64,
     },
-    /// The new key is the tenant's current one.
+    /// The tenant has a new MAC key, which is used for new tokens from now on.
     TenantKeyRotated {
         /// The new key's number.
         kid: Kid,
@@ -87,30 +88,30 @@ pub enum Done {
     KeyMarkedCompromised,
     /// The family was created. Its first token has generation 0.
     FamilyCreated(FamilyCreated),
-    /// The successor is now the head of its family.
+    /// The token was rotated. Its successor is now the newest token of the family.
     Rotated(Rotated),
-    /// The identical successor of an earlier rotation.
+    /// The token was already rotated. The reply repeats the successor from that rotation.
     Replayed(Replayed),
-    /// A newer token of this family exists. Retry with that one.
+    /// The presented token is outdated. The caller should retry with the family's newest token.
     Superseded {
-        /// The head's generation.
+        /// The generation of the family's newest token.
         head: Generation,
     },
-    /// The client confirmed that the head arrived.
+    /// The OAuth client confirmed that it has received the family's newest token.
     Touched,
     /// The family was updated.
     FamilyUpdated {
-        /// Version for the next change.
+        /// The family's new version, which the next change must pass.
         version: u64,
     },
-    /// Revoked as of this reply's position.
+    /// The target is revoked as of this reply's position.
     Revoked {
         /// Whether the target was already revoked, so that nothing changed.
         already: bool,
     },
     /// The token was never issued. Revoking it still succeeds (RFC 7009 §2.2).
     NothingToRevoke,
-    /// The cutoff is in force from this reply's position on.
+    /// A `RequireReauthentication` or `DeleteRecords` is in force from this reply's position on.
     Cut,
     /// The sweep visited and reclaimed rows.
     Swept {
@@ -118,17 +119,17 @@ pub enum Done {
         visited: u32,
         /// Rows removed.
         reclaimed: u32,
-        /// Whether more rows are already due.
+        /// Whether more rows are already due to be swept.
         more: bool,
     },
     /// The digest of the whole state just after this position.
     Digest(StateDigest),
     /// The caller holds the lock.
     Granted(Granted),
-    /// The caller waits in the queue, at the reply's position. The result follows as
-    /// [`LeaseNotice::Settled`] with that position.
+    /// The lock is held, so the caller was queued. This reply's position identifies the waiter.
+    /// When the wait is over, a [`LeaseNotice::Settled`] with that position delivers the result.
     Queued {
-        /// Position of the latest `Acquire` of this request.
+        /// The position of the latest `Acquire` command with this request id.
         asked: Position,
     },
     /// The leases were renewed, except for the lost ones.
@@ -138,9 +139,9 @@ pub enum Done {
     },
     /// The lock is free, or was granted to the next waiter.
     Released,
-    /// The result is available to all waiters.
+    /// The result of the single flight was published to all waiters.
     Published,
-    /// The request neither waits for the lock nor holds it any more.
+    /// The `Acquire` request was withdrawn. It no longer waits for the lock or holds it.
     Withdrawn,
     /// The session was created.
     SessionCreated(SessionCreated),
@@ -148,12 +149,12 @@ pub enum Done {
     SessionTouched(SessionTouched),
     /// The session ended as of this reply's position.
     SessionEnded(SessionEnded),
-    /// Suspended as of this reply's position.
+    /// The target is suspended as of this reply's position.
     Suspended {
         /// Whether the target was already suspended, so that nothing changed.
         already: bool,
     },
-    /// No longer suspended.
+    /// The target is no longer suspended.
     Resumed {
         /// Whether the target was not suspended, so that nothing changed.
         already: bool,
@@ -162,7 +163,7 @@ pub enum Done {
     RecordKindSet,
     /// The record was created or replaced.
     RecordPut {
-        /// Version for the next change.
+        /// The record's new version, which the next change must pass.
         version: u64,
     },
     /// The record that was looked up.
@@ -172,7 +173,7 @@ pub enum Done {
         /// Whether the record existed.
         existed: bool,
     },
-    /// Retained expired records were deleted.
+    /// `CollectExpired` deleted records that had been retained after their expiry.
     Collected {
         /// The number of deleted records.
         count: u32,
@@ -181,9 +182,10 @@ pub enum Done {
     },
     /// The caller consumed the record. No other caller ever gets it.
     Consumed(Box<ConsumedRecord>),
-    /// The proof was not seen before.
+    /// The single-use proof in a `SeenOnce` was presented for the first time.
     Fresh,
-    /// The caller's successor was accepted as an alias of an earlier rotation's successor.
+    /// The token was already rotated, but the caller's successor was accepted too. It is an alias
+    /// of the first successor, and has the same generation.
     Adopted(Adopted),
     /// The transaction was evaluated: either all operations took effect, or one was refused.
     Transacted(Box<Transacted>),
@@ -191,11 +193,12 @@ pub enum Done {
     RevokedWhere(Box<RevokedWhere>),
     /// This level is in force as of this reply's position.
     LevelInForce(Level),
-    /// The clock was set back by this much. The reply contains the corrected time.
+    /// The state machine's clock was set back by this duration. [`Reply::at`] is the corrected
+    /// time.
     ClockSetBack(DurationMs),
     /// The identity was changed or deleted as of this reply's position.
     IdentitySet {
-        /// Version for the next change; 0 if the identity was deleted.
+        /// The new version; 0 if the identity was deleted.
         version: u64,
     },
     /// The member's certificate name was saved.
@@ -209,7 +212,7 @@ pub enum Done {
     },
     /// Some of a subject's personal data was erased.
     SubjectErased {
-        /// Where to continue; `None` if nothing is left to do.
+        /// The cursor for the next step of the erasure; `None` if the erasure is complete.
         next: Option<SubjectCursor>,
         /// Rows that were removed or changed.
         erased: u32,
@@ -258,10 +261,10 @@ pub enum Refusal {
     },
     /// The token belongs to another client.
     ClientMismatch,
-    /// The caller did not prove the key that the token is bound to.
+    /// The caller did not prove possession of the key that the token is bound to.
     BindingMismatch,
-    /// The token is genuine, but this store has not issued it yet: the store was rolled back or
-    /// forked.
+    /// The token is authentic, but newer than any token that this store has issued for its family.
+    /// This means that the store was rolled back or forked.
     Integrity {
         /// The generation of the family's newest token in this store.
         head: Generation,
@@ -301,57 +304,60 @@ pub enum Refusal {
         /// A description of the problem and its remedy.
         problem: Arc<str>,
     },
-    /// The token was rotated: only the head of its family is valid. This does not imply theft.
+    /// The token has already been rotated, and only the family's newest token is valid. This
+    /// refusal does not imply theft.
     Spent {
-        /// The head's generation.
+        /// The generation of the family's newest token.
         head: Generation,
     },
     /// Another holder has the lock.
     Held {
         /// The current holder.
         holder: HolderId,
-        /// Lease time until the lock expires, unless it is renewed.
+        /// The time until the holder's lease expires, unless it is renewed.
         remaining: DurationMs,
     },
-    /// The lease has ended, and another caller may hold the lock: the former holder must stop.
+    /// The caller's lease has ended, and another caller may now hold the lock. The caller must stop
+    /// using the protected resource.
     Lost,
-    /// The tenant already has a token with this digest, so it can't be the successor of another
-    /// one.
+    /// The new token's digest is already used by another token of the tenant. Generate a different
+    /// token.
     DigestInUse,
     /// The cap on active families is reached.
     CapReached {
         /// The maximum number of active families.
         max: u32,
     },
-    /// The session to bind to has ended or does not exist.
+    /// The session that the request wants to bind to has ended, or does not exist.
     SessionDead {
         /// The cause of the session's end; `None` if the session does not exist, or its retention
         /// has passed.
         by: Option<RevokedBy>,
     },
-    /// One of the roots is suspended, so nothing new can be created under it.
+    /// Nothing was created, because the subject, client or another root is suspended.
     Suspended(RevokedBy),
     /// The caller's values don't match the record's preconditions. The reply reveals nothing else
     /// about the record.
     PreconditionFailed,
     /// The record was already consumed.
     Already {
-        /// When it was consumed.
+        /// When the record was consumed.
         at: UnixMs,
-        /// The family that was created from it.
+        /// The family that was created from the record, if any.
         family: Option<FamilyId>,
     },
-    /// Too many look-ups found nothing.
+    /// The rate limit on failed record lookups is exceeded. It prevents callers from guessing
+    /// codes.
     AttemptsExceeded {
         /// How long to wait before a retry.
         retry_after: DurationMs,
     },
-    /// The proof was already seen.
+    /// The single-use proof in a `SeenOnce` has been presented before.
     Replay,
-    /// No family was created, because the code could not be consumed.
+    /// No family was created, because the authorization code could not be consumed.
     Code(CodeRefusal),
-    /// The tenant has as many active predicates as allowed. The oldest must be swept first. A retry
-    /// may use the same request id.
+    /// The tenant has reached its limit of predicate revocations whose sweep has not finished.
+    /// Retry after the oldest sweep is done. The retry may use the same request id.
     SweepsPending {
         /// How long to wait before a retry.
         retry_after: DurationMs,
@@ -397,18 +403,19 @@ impl From<Violation> for Refusal {
 /// The cause, position and time of a revocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedBy {
-    /// Which root is revoked.
+    /// The kind of revocation.
     pub cause: RevocationCause,
     /// Position of the revocation; 0 if a root expired.
     pub position: Position,
-    /// When it was revoked.
+    /// The time of the revocation.
     pub at: UnixMs,
     /// The reason that was given with the revocation.
     pub reason: Option<Arc<str>>,
 }
 
 impl RevokedBy {
-    /// Returns the refusal for requests that would create something under this root.
+    /// Converts the revocation to the refusal for a request that would create something under the
+    /// affected root: `Suspended` for a suspension, and otherwise `Revoked`.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn refusal(self) -> Refusal {
@@ -430,7 +437,7 @@ impl RevokedBy {
     }
 }
 
-/// Why something is not active.
+/// The reason why a family, session or token is revoked or suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RevocationCause {
@@ -446,40 +453,41 @@ pub enum RevocationCause {
     Reauthentication,
     /// The family was evicted by a newer family under a cap.
     Evicted,
-    /// The session was ended by `EndSession`. A bound family has this cause however its session
-    /// ended.
+    /// The session was ended by `EndSession`. A family that is bound to a session also reports this
+    /// cause if the session ended in any other way.
     Session,
     /// The target or one of its roots is suspended (`Suspend`) and can be resumed.
     Suspension,
-    /// The code that the family was created from was presented again.
+    /// The authorization code that the family was created from was presented again.
     CodeReplay,
     /// The access token was revoked by `RevokeAccessToken`.
     AccessToken,
-    /// A predicate (`RevokeWhere` by other criteria than exact keys).
+    /// A predicate: a `RevokeWhere` with criteria beyond subject, client, device and session.
     Predicate,
 }
 
-/// A spent token was presented again.
+/// The details of a reuse, in which a spent refresh token was presented again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reuse {
-    /// How old the token is in its chain.
+    /// How far the reused token is behind the family's newest token.
     pub class: ReuseClass,
     /// The time since the token was rotated, if still known.
     pub age: Option<DurationMs>,
     /// The number of generations between the reused token and the newest token.
     pub generation_gap: u64,
-    /// Whether the request came from the family's device; `None` if either is unknown.
+    /// Whether the request came from the family's device; `None` if either device is unknown.
     pub same_device: Option<bool>,
     /// Whether the request came from the last seen address; `None` if either address is unknown.
     pub same_ip: Option<bool>,
-    /// Whether this revoked the family: not in shadow mode or if the token's key is compromised.
+    /// Whether the reuse revoked the family. It is `false` in shadow mode, and if the token's MAC
+    /// key is marked as compromised.
     pub revoked: bool,
 }
 
-/// How old a reused token is in its chain.
+/// How far a reused token is behind the newest token of its family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReuseClass {
-    /// The head's direct predecessor, after its grace window.
+    /// The direct predecessor of the newest token, presented after its grace period.
     Predecessor,
     /// One of the last few predecessors, which the family still tracks.
     Recent,
@@ -487,7 +495,7 @@ pub enum ReuseClass {
     Ancestor,
 }
 
-/// Digest of all rows and of the machine's own counters, 128 bits.
+/// A 128-bit digest of the whole state: all rows, and the state machine's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StateDigest(pub u128);
 
@@ -515,8 +523,8 @@ pub trait Replies {
     /// command, in order, if [`Replies::wants_replies`].
     fn reply(&mut self, index: usize, reply: Reply);
 
-    /// Receives the work of the command at `index`, if it exceeds [`Work::ORDINARY`]. Only called
-    /// if [`Replies::wants_replies`].
+    /// Receives the amount of work that the command at `index` used, if it exceeds
+    /// [`Work::ORDINARY`]. Only called if [`Replies::wants_replies`] returns `true`.
     fn report_work(&mut self, index: usize, work: Work) {
         let _ = (index, work);
     }
@@ -547,14 +555,14 @@ pub trait Replies {
         let _ = notice;
     }
 
-    /// A lease or a wait ends when lease time reaches `due`. The node must then propose an
-    /// [`crate::command::Operation::ExpireLeases`].
+    /// Notifies the node that a lease or a wait for a lock expires at `due`. At that time, the node
+    /// must propose an [`crate::command::Operation::ExpireLeases`].
     fn lease_due(&mut self, due: LeaseMs) {
         let _ = due;
     }
 }
 
-/// A security event. Deterministic: every replica raises the same one.
+/// A security event. Events are deterministic, so all replicas raise the same events.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
     /// Position of the command that raised it.
@@ -567,7 +575,8 @@ pub struct Event {
     pub family: Option<FamilyId>,
     /// The type and details of the event.
     pub kind: EventKind,
-    /// The subject is being erased: logs of this event must omit its name.
+    /// Whether the subject's personal data is being erased. If so, logs of this event must omit the
+    /// subject.
     #[serde(skip)]
     pub erases: bool,
 }
@@ -583,31 +592,33 @@ pub enum EventKind {
         /// The client that presented it.
         presented: ClientId,
     },
-    /// The caller did not prove the key that the token is bound to.
+    /// The caller did not prove possession of the key that the token is bound to.
     BindingMismatch,
-    /// A genuine token was presented that this store has not issued yet.
+    /// An authentic token was presented that is newer than the stored family, which indicates that
+    /// the store was rolled back or forked.
     Integrity {
         /// The presented generation.
         presented: Generation,
-        /// The head's generation in this store.
+        /// The generation of the family's newest token in this store.
         head: Generation,
     },
-    /// A token older than the ring was presented within grace.
+    /// A spent token was presented within the grace period, but it is older than the
+    /// [`limits::RING_LEN`] predecessors that its family tracks.
     OldTokenInGrace,
     /// A family was revoked.
     FamilyRevoked {
         /// Why it is revoked.
         cause: RevocationCause,
     },
-    /// A cutoff was created or moved.
+    /// A cutoff was created, or an existing cutoff was advanced to a later position.
     Cutoff {
-        /// The subject, if named.
+        /// The subject that logins must match; `None` matches any subject.
         subject: Option<SubjectId>,
-        /// The client, if named.
+        /// The client that logins must match; `None` matches any client.
         client: Option<ClientId>,
-        /// The device, if named.
+        /// The device that logins must match; `None` matches any device.
         device: Option<DeviceId>,
-        /// The session, if named.
+        /// The session that logins must match; `None` matches any session.
         session: Option<SessionId>,
         /// The families and sessions that the cutoff spares.
         except: Except,
@@ -622,8 +633,8 @@ pub enum EventKind {
         /// The subject concerned.
         subject: SubjectId,
     },
-    /// The number of the tenant's family rows went above its soft quota. Raised only when it
-    /// crosses the quota.
+    /// The number of stored families has exceeded the tenant's soft quota. The event is raised when
+    /// the quota is crossed, and not for each further family.
     SoftQuota {
         /// The number of family rows.
         kept: u64,
@@ -654,13 +665,13 @@ pub enum EventKind {
     AccessTokenRevoked {
         /// The token's `jti`.
         jti: Jti,
-        /// The client that it was issued to.
+        /// The client that the token was issued to.
         client: ClientId,
-        /// When the denial ends: no access token is valid longer than that.
+        /// When the revocation can be forgotten, because the token has certainly expired.
         until: UnixMs,
     },
-    /// Everything that matches was revoked, by other criteria than exact keys. The event's position
-    /// identifies the predicate.
+    /// A predicate has revoked all logins that match its criteria. The event's position is the
+    /// predicate's id.
     Predicate {
         /// The criteria of the revocation.
         matching: Box<Criteria>,
@@ -672,7 +683,7 @@ pub enum EventKind {
         /// The result of the sweep.
         progress: SweepProgress,
     },
-    /// A sweep has added logins to the feed that an earlier revocation had ended.
+    /// A sweep has listed in the feed which logins an earlier revocation had revoked.
     EndsReported,
     /// An event that is not a revocation is sent to the receivers.
     Signal(Box<Signal>),
@@ -687,16 +698,16 @@ pub struct Page<Row, Key> {
     pub next: Option<Key>,
 }
 
-/// A tenant as operators may see it: never with its keys.
+/// A tenant as the admin API returns it, without its secret keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TenantView {
     /// The tenant's name.
     pub tenant: TenantId,
     /// Limits and defaults.
     pub settings: TenantSettings,
-    /// Version for `SetTenant`.
+    /// The current version. Pass it to `SetTenant` to detect concurrent changes.
     pub version: u64,
-    /// The key for new tokens.
+    /// The id of the MAC key for new tokens.
     pub kid: Kid,
     /// Keys marked as compromised.
     pub compromised: Vec<Kid>,
@@ -714,11 +725,11 @@ pub struct ActiveLogins {
     pub families: u64,
     /// Number of active sessions.
     pub sessions: u64,
-    /// Clients with their active families, the largest first: at most
-    /// [`crate::limits::COUNTED_CLIENTS_MAX`].
+    /// The number of active families per OAuth client, in descending order, for at most
+    /// [`crate::limits::COUNTED_CLIENTS_MAX`] clients.
     pub clients: Vec<(ClientId, u64)>,
     /// The numbers are exact for the state at this position.
     pub position: Position,
-    /// The time with which lifetimes were compared.
+    /// The time of the count. Logins that had expired by then are not included.
     pub at: UnixMs,
 }

@@ -5,9 +5,8 @@
 //!                     1       2       4          16         8          32      16   = 79 bytes
 //! ```
 //!
-//! Integers are big endian. The text is base64url (RFC 4648 §5) without padding, in its only
-//! canonical form. The store never receives the text: clients parse it and send the secret's
-//! digest.
+//! Integers are big endian. The text must be canonical base64url (RFC 4648 §5) without padding.
+//! Client libraries never send the text to the store: they parse it and send the secret's digest.
 
 pub mod mac;
 
@@ -134,15 +133,17 @@ impl fmt::Debug for TokenText {
 pub struct NativeToken {
     /// The id of the MAC key.
     pub kid: Kid,
-    /// [`tenant_tag`] of its tenant. It identifies a token of another tenant without a look-up.
+    /// The [`tenant_tag`] of the token's tenant. It allows rejecting another tenant's token without
+    /// a lookup.
     pub tenant_tag: [u8; 4],
-    /// The family that it belongs to.
+    /// The family that the token belongs to.
     pub family: FamilyId,
     /// The token's number within its family.
     pub generation: Generation,
     /// The secret, which only the holder has.
     pub secret: Secret,
-    /// The cluster's mac. It covers everything except for the secret itself.
+    /// The MAC with which the cluster authenticates the token. It covers the secret's digest
+    /// instead of the secret itself.
     pub mac: Mac,
 }
 
@@ -156,6 +157,7 @@ impl NativeToken {
         if text.len() != TEXT_CHARS {
             return Err(TokenError::Length { chars: text.chars().count() });
         }
+
         let mut bytes = Zeroizing::new([0; TOKEN_BYTES]);
         let len =
             URL_SAFE_NO_PAD.decode_slice(body, &mut bytes[..]).map_err(|_| TokenError::Encoding)?;
@@ -165,6 +167,8 @@ impl NativeToken {
         if bytes[0] != VERSION {
             return Err(TokenError::Version { found: bytes[0] });
         }
+
+        // The offsets follow the layout at the top of this file.
         Ok(Self {
             kid: Kid(u16::from_be_bytes(first_bytes(&bytes[1..]))),
             tenant_tag: first_bytes(&bytes[3..]),
@@ -186,7 +190,8 @@ impl NativeToken {
         bytes[23..31].copy_from_slice(&self.generation.0.to_be_bytes());
         bytes[31..63].copy_from_slice(&self.secret.0);
         bytes[63..].copy_from_slice(&self.mac.0);
-        // Enough capacity for the whole text: growing would leave parts of the secret in freed
+
+        // Reserve the full length up front. A reallocation would leave parts of the secret in freed
         // memory.
         let mut text = Zeroizing::new(String::with_capacity(TEXT_CHARS));
         text.push_str(PREFIX);

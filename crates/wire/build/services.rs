@@ -7,8 +7,8 @@ use std::fmt::Write as _;
 use prost_build::{Method, Service, ServiceGenerator};
 use prost_types::FileDescriptorProto;
 
-/// Generates a client for each service. Also generates a trait and a server for all methods except
-/// the operations, which `src/operation.rs` dispatches.
+/// Generates a gRPC client, a server and a server trait for each service. The server and its trait
+/// omit the methods that are listed in `src/operation.rs`, because those are dispatched separately.
 pub struct GrpcGenerator {
     /// The protobuf type names of the operations' requests.
     operations: BTreeSet<String>,
@@ -67,6 +67,7 @@ fn call_kind(method: &Method) -> &'static str {
 fn write_client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Result {
     let module = module_name(service);
     let name = &service.name;
+
     write!(
         out,
         "pub mod {module}_client {{
@@ -80,6 +81,8 @@ fn write_client(service: &Service, full_name: &str, out: &mut String) -> std::fm
                     Self(self.0.max_decoding_message_size(bytes))
                 }}"
     )?;
+
+    // Add one client method for each gRPC method.
     for method in &service.methods {
         let Method { name, proto_name, input_type, output_type, .. } = method;
         let (request, into) = if method.client_streaming {
@@ -93,6 +96,7 @@ fn write_client(service: &Service, full_name: &str, out: &mut String) -> std::fm
             format!("super::{output_type}")
         };
         let call_kind = call_kind(method);
+
         write!(
             out,
             "
@@ -105,6 +109,8 @@ fn write_client(service: &Service, full_name: &str, out: &mut String) -> std::fm
         )?;
     }
     out.push_str("}}\n");
+
+    // Associate the request type of each unary method with its response type and path.
     for method in service.methods.iter().filter(|method| call_kind(method) == "unary") {
         let Method { proto_name, input_type, output_type, .. } = method;
         writeln!(
@@ -126,6 +132,8 @@ fn write_server(
 ) -> std::fmt::Result {
     let module = module_name(service);
     let name = &service.name;
+
+    // Each method needs a declaration in the trait, and a match arm that routes its path.
     let mut trait_items = String::new();
     let mut match_arms = String::new();
     for method in methods {
@@ -139,11 +147,13 @@ fn write_server(
             )?;
             response_type = format!("Self::{proto_name}Stream");
         }
+
         let request = if method.client_streaming {
             format!("Streaming<super::{input_type}>")
         } else {
             format!("super::{input_type}")
         };
+
         let call_kind = call_kind(method);
         write!(
             trait_items,
@@ -157,6 +167,7 @@ fn write_server(
             }}"
         )?;
     }
+
     write!(
         out,
         "pub mod {module}_server {{

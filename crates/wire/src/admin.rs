@@ -141,7 +141,7 @@ pub fn settings_change(changes: &pb::TenantSettings) -> Result<SettingsChange, V
     Ok(change)
 }
 
-/// Decodes settings. Missing ones get their defaults.
+/// Decodes tenant settings, and uses the default for each setting that is unset.
 fn settings_from_pb(pb_settings: &pb::TenantSettings) -> Result<TenantSettings, Violation> {
     Ok(settings_change(pb_settings)?.over(&TenantSettings::default()))
 }

@@ -1,4 +1,4 @@
-//! The parts that the responses of all operations share, as a client decodes them.
+//! Client-side types and decoders that the responses of all operations share.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl<T> WriteOutcome<T> {
 pub struct ReadOutcome<T> {
     /// The response reflects everything up to this position.
     pub position: Position,
-    /// How old the response may be, by monotonic clocks; `None` if that is unknown.
+    /// The maximum staleness of the response, measured by monotonic clocks; `None` if unknown.
     pub age: Option<Duration>,
     /// The result, or the refusal.
     pub outcome: Result<T, Refusal>,
@@ -50,31 +50,32 @@ impl<T> ReadOutcome<T> {
 /// A page of a listing, and the token of the next one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page<T> {
-    /// The rows. May be fewer than requested, or none, although more follow.
+    /// The rows of this page. A page may be short or empty even if more pages follow.
     pub rows: Vec<T>,
     /// The token for requesting the next page; `None` on the last page.
     pub next: Option<String>,
 }
 
-/// The data that the store adds to a secret to form a token.
+/// The parts of a new token that the store provides. The client combines them with its secret to
+/// build the token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IssuedTokenParts {
     /// The token's family.
     pub family: FamilyId,
     /// The token's number within its family.
     pub generation: Generation,
-    /// The mac of a native token; `None` if the token is opaque.
+    /// The MAC and key id of a native token; `None` if the token is opaque.
     pub key: Option<MacKey>,
-    /// When the family ends at the latest.
+    /// When the family's absolute lifetime ends.
     pub expires_at: UnixMs,
-    /// When the family ends if it isn't rotated before.
+    /// When the family expires unless it is rotated first.
     pub idle_expires_at: UnixMs,
 }
 
-/// The mac of a native token.
+/// The MAC of a native token, together with the id of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MacKey {
-    /// The number of the key that the mac was made with.
+    /// The id of the key that the MAC was computed with.
     pub kid: Kid,
     /// The mac over tenant, family, generation and the secret's digest.
     pub mac: Mac,
@@ -98,7 +99,8 @@ pub enum Revocation {
 pub fn decode_issued(field: &str, token: &v1::IssuedToken) -> Result<IssuedTokenParts, Violation> {
     let kid = u16::try_from(token.kid)
         .map_err(|_| Violation::new(&format!("{field}.kid"), "is above 65535"))?;
-    // No key has the number 0.
+
+    // Key ids start at 1. The id 0 marks an opaque token, which has no MAC.
     let key = match kid {
         0 => None,
         kid => {
@@ -106,6 +108,7 @@ pub fn decode_issued(field: &str, token: &v1::IssuedToken) -> Result<IssuedToken
             Some(MacKey { kid: Kid(kid), mac })
         }
     };
+
     Ok(IssuedTokenParts {
         family: check::family(&format!("{field}.family_id"), &token.family_id)?,
         generation: Generation(token.generation),
@@ -120,14 +123,15 @@ choice!(
     unknown_enum_value
 );
 
-/// Decodes a response with a separate field for a refusal.
+/// Decodes a write response that has a `refusal` field instead of an `outcome`. If there is no
+/// refusal, the result is `success_value`.
 pub(crate) fn decode_write_outcome<T>(
     position: u64,
     refusal: Option<v1::Refusal>,
     done: T,
 ) -> Result<WriteOutcome<T>, Violation> {
     let outcome = match refusal {
-        // An empty message would look like a success.
+        // Require a position, so that an empty message is not mistaken for a success.
         None if position == 0 => return Err(Violation::new("position", "is missing")),
         None => Ok(done),
         Some(pb) => Err(refusal::decode(pb)?),
@@ -135,7 +139,7 @@ pub(crate) fn decode_write_outcome<T>(
     WriteOutcome::new(position, outcome)
 }
 
-/// Returns the token of the next page; `None` on the last one.
+/// Decodes `next_page_token`. Returns `None` for the empty token, which marks the last page.
 pub(crate) fn decode_page_token(token: String) -> Option<String> {
     Some(token).filter(|token| !token.is_empty())
 }

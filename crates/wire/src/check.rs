@@ -1,6 +1,6 @@
-//! Converts fields of messages to core types. An error contains the field's path in the request,
-//! what is wrong, and what to do, but never the value. The command itself checks the size of its
-//! fields: [`jeton_types::command::Operation::check`].
+//! Validates protobuf fields and converts them to core types. An error contains the field's path,
+//! the problem and a remedy, but never the field's value. Size limits are checked separately, by
+//! [`jeton_types::command::Operation::check`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,7 +55,8 @@ pub fn request_id(field: &str, bytes: &[u8]) -> Result<RequestId, Violation> {
     RequestId::from_slice(bytes).map_err(|e| id_violation(field, &e))
 }
 
-/// Decodes text without control characters. Empty text means none.
+/// Decodes an optional text, which must not contain control characters. Returns `None` if it is
+/// empty.
 ///
 /// # Errors
 /// Returns a [`Violation`] if `field` is invalid.
@@ -95,7 +96,7 @@ pub fn attributes(field: &str, map: BTreeMap<String, String>) -> Result<Attribut
     entries.collect()
 }
 
-/// Returns a part of the request that must be present.
+/// Unwraps a required field.
 ///
 /// # Errors
 /// Returns a [`Violation`] of `field` if `value` is `None`.

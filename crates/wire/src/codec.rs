@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use crate::failure::{Failure, reason};
 use crate::parts::{self, PARTS_MAX};
 
-/// Encodes `T`, decodes `U`.
+/// A tonic codec that encodes messages of type `T` and decodes messages of type `U`.
 #[derive(Debug, Clone)]
 pub struct WireCodec<T, U>(PhantomData<(T, U)>);
 
@@ -43,7 +43,7 @@ where
     }
 }
 
-/// See [`WireCodec`].
+/// The encoding half of [`WireCodec`].
 #[derive(Debug)]
 pub struct WireEncoder<T>(PhantomData<T>);
 
@@ -56,7 +56,7 @@ impl<T: Message> Encoder for WireEncoder<T> {
     }
 }
 
-/// See [`WireCodec`].
+/// The decoding half of [`WireCodec`].
 #[derive(Debug)]
 pub struct WireDecoder<U>(PhantomData<U>);
 
@@ -77,8 +77,9 @@ pub fn encoded_len(message: &impl Message) -> usize {
 /// Decodes one message.
 ///
 /// # Errors
-/// [`Failure`] `UNDECODABLE_MESSAGE`: `INVALID_ARGUMENT` for a request, `INTERNAL` for a response.
-/// `TOO_LARGE` for a request with more than [`PARTS_MAX`] parts.
+/// Fails with the reason `UNDECODABLE_MESSAGE` if the bytes are invalid. The gRPC code is then
+/// `INVALID_ARGUMENT` for a request, and `INTERNAL` for a response. Fails with `TOO_LARGE` if a
+/// request has more than [`PARTS_MAX`] list entries.
 pub fn decode_message<U: Message + Name + Default>(mut buf: impl bytes::Buf) -> Result<U, Failure> {
     let bytes = buf.copy_to_bytes(buf.remaining());
     if !is_response(U::NAME) && !parts::is_within_limit(U::PACKAGE, U::NAME, &bytes) {
@@ -102,13 +103,16 @@ fn too_many_parts() -> Failure {
 fn decode_failure(package: &str, name: &str, error: &DecodeError) -> Failure {
     let code = if is_response(name) { Code::Internal } else { Code::InvalidArgument };
     let cause = error.to_string();
-    // prost's prefix adds nothing to this message.
+    // Strip prost's generic prefix, which would repeat the message below.
     let cause = cause.trim_start_matches("failed to decode Protobuf message: ");
     let message = format!(
         "this is not a valid {name} of {package}: {cause}; encode it with the .proto files of this \
          version"
     );
+
     let mut failure = Failure::new(code, reason::UNDECODABLE_MESSAGE, message);
+    // An undecodable request was never executed. After an undecodable response, the outcome is
+    // unknown.
     failure.not_executed = code == Code::InvalidArgument;
     failure
 }

@@ -1,7 +1,7 @@
-//! Decodes and checks what the requests of all operations share: tenant, request id, presented
-//! token, consistency. Each operation checks its own fields in its own file.
+//! Decodes and validates the fields that many requests share: tenant, request id, presented token
+//! and consistency. Each operation decodes its other fields in its own module.
 //!
-//! A [`Violation`] names the first wrong field. No input can cause a panic here.
+//! A [`Violation`] names the first invalid field. No input can cause a panic here.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub enum CheckedRequest {
     Read(Read),
 }
 
-/// A mutation, with the mac of the token that it presents, if any.
+/// A validated write request: the command, and the MACs of the native tokens that it presents.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Write {
     /// The command to propose.
@@ -48,8 +48,9 @@ impl Write {
         self
     }
 
-    /// Returns the presented tokens, with the macs of native ones. For a transaction, returns only
-    /// native tokens, since the transaction itself may create the opaque ones.
+    /// Returns the tokens that the command presents, each with its MAC if it is native. For a
+    /// transaction, opaque tokens are omitted, because they may not exist until an earlier
+    /// operation of the transaction creates them.
     pub fn presented(&self) -> impl Iterator<Item = (&Presented, Option<&Mac>)> {
         let (token, parts) = match &self.command.operation {
             Operation::Rotate(rotate) => (Some(&rotate.token), None),
@@ -58,6 +59,7 @@ impl Write {
             Operation::Transact(command) => (None, Some(command.parts().zip(&self.part_macs))),
             _ => (None, None),
         };
+
         let part_tokens = parts.into_iter().flatten().filter_map(|(part, mac)| {
             let token = match part {
                 Part::Rotate(rotate) => &rotate.token,
@@ -66,6 +68,7 @@ impl Write {
             };
             matches!(token, Presented::Native(_)).then_some((token, mac.as_ref()))
         });
+
         token.map(|token| (token, self.mac.as_ref())).into_iter().chain(part_tokens)
     }
 }
@@ -84,9 +87,11 @@ pub struct Read {
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Consistency {
-    /// The response reflects every write that any node acknowledged before the call. In a cluster
-    /// with local checks, a result of "active" may miss a revocation whose call has not returned
-    /// yet. [`Self::Bounded`] with a zero duration rules that out.
+    /// The response reflects every write that any node acknowledged before the call.
+    ///
+    /// If the cluster has local checks enabled, a token may still be reported as active while the
+    /// call that revokes it is in progress. To rule that out, use [`Self::Bounded`] with a zero
+    /// duration.
     #[default]
     Linearizable,
     /// The response reflects at least this position.
@@ -100,26 +105,29 @@ pub(crate) fn name(name: Option<v1::RequestName>) -> Result<RequestName, Violati
     Ok(RequestName { id: read("request.id", name.id)?, age: DurationMs(name.age_ms) })
 }
 
-/// Decodes a presented token, with the mac of a native one.
+/// Decodes a token that was sent as text, as an opaque digest, or as the fields of a native token.
+/// Also returns the MAC if the token is native.
 ///
 /// # Errors
-/// [`Violation`] of `token` or one of its fields.
+/// Returns a [`Violation`] if `token` is missing, or one of its fields is invalid.
 pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option<Mac>), Violation> {
     let token = check::required("token", token)?;
     if !token.text.is_empty() {
         return decode_token_text(&token);
     }
+
     if !token.opaque_digest.is_empty() {
         let has_native_fields = token.kid != 0
             || token.generation != 0
             || [&token.family_id, &token.secret_digest, &token.mac].iter().any(|b| !b.is_empty());
         if has_native_fields {
-            let problem = "is set beside fields of a native token: send only one kind";
+            let problem = "is set together with fields of a native token: send only one kind";
             return Err(Violation::new("token.opaque_digest", problem));
         }
         let digest = read("token.opaque_digest", token.opaque_digest)?;
         return Ok((Presented::Opaque(digest), None));
     }
+
     let kid = u16::try_from(token.kid).map_err(|_| {
         Violation::new("token.kid", format!("is {}: keys have numbers up to 65535", token.kid))
     })?;
@@ -132,27 +140,30 @@ pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option
     Ok((presented.into(), Some(read("token.mac", token.mac)?)))
 }
 
-/// Decodes a token that was sent as text. Text that can't be a token counts as an unknown opaque
-/// one. So a caller that checks a client's input gets a refusal, and not an error about its own
-/// request.
+/// Decodes a token that was sent as text. Malformed text is treated as an unknown opaque token. The
+/// text comes from an OAuth client, so the caller should get a refusal, rather than an error that
+/// blames the caller's request.
 fn decode_token_text(token: &v1::PresentedToken) -> Result<(Presented, Option<Mac>), Violation> {
     let text = &*token.text;
     let text_only = v1::PresentedToken { text: text.to_owned(), ..v1::PresentedToken::default() };
     if *token != text_only {
-        let problem = "is set beside other fields: send the text alone";
+        let problem = "is set together with other fields: send the text alone";
         return Err(Violation::new("token.text", problem));
     }
+
     if check::has_paste_artifacts(text) {
         let problem =
             "has quotes, spaces, a line end or \"Bearer\" around it: send the token alone";
         return Err(Violation::new("token.text", problem));
     }
+
     Ok(match NativeToken::parse(text) {
         Ok(native) => {
             let (token, mac) = native.presented();
             (token.into(), Some(mac))
         }
-        // No text of this length was ever issued.
+        // Treat the text as an opaque token. If its length is invalid, use the all-zero digest,
+        // which matches no issued token.
         Err(_) => (Presented::Opaque(opaque_digest(text).unwrap_or(SecretDigest([0; 16]))), None),
     })
 }
@@ -182,7 +193,7 @@ pub fn consistency(consistency: Option<v1::Consistency>) -> Result<Consistency, 
 /// Rows per page, if the request doesn't name a size.
 pub const PAGE_SIZE_DEFAULT: u32 = 100;
 
-/// Checks the number of rows per page.
+/// Validates a requested page size, and replaces 0 with [`PAGE_SIZE_DEFAULT`].
 ///
 /// # Errors
 /// Returns a [`Violation`] if the size exceeds [`limits::PAGE_ROWS_MAX`].
@@ -209,5 +220,5 @@ pub fn deadline(ms: u64) -> Result<Duration, Violation> {
     Ok(Duration::from_millis(ms.min(DEADLINE_MS_MAX)))
 }
 
-/// Longest wait for an operation. Longer deadlines are shortened to it without an error.
+/// The maximum timeout of an operation. A longer `deadline_ms` is silently reduced to this value.
 pub const DEADLINE_MS_MAX: u64 = 10 * 60 * 1_000;

@@ -1,4 +1,4 @@
-//! The parts that the requests of all operations share, as a client encodes them.
+//! Client-side encoders for the fields that many requests share.
 
 use jeton_types::command::{Presented, RequestName};
 use jeton_types::ids::{Mac, TenantId, millis};
@@ -7,10 +7,11 @@ use crate::decode::Consistency;
 use crate::field::Wire as _;
 use crate::pb::v1;
 
-/// The parts of a mutation's request besides the command itself.
+/// The fields that a write request carries in addition to its command: tenant, request id and MACs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Header<'a> {
-    /// The tenant and the request id. `None` inside a transaction, which has its own.
+    /// The tenant and the request id. `None` for an operation inside a transaction, which inherits
+    /// both from the transaction.
     tenant_and_request: Option<(&'a TenantId, RequestName)>,
     /// The mac of the presented native token, if any.
     mac: Option<&'a Mac>,
@@ -55,7 +56,7 @@ impl<'a> Header<'a> {
     }
 }
 
-/// Encodes a presented token, with the mac of a native one.
+/// Encodes a presented token. `mac` is included only if the token is native.
 #[must_use]
 pub fn presented(token: &Presented, mac: Option<&Mac>) -> v1::PresentedToken {
     let token = match token {
@@ -75,7 +76,7 @@ pub fn presented(token: &Presented, mac: Option<&Mac>) -> v1::PresentedToken {
     }
 }
 
-/// Encodes a consistency level. The default stays unset.
+/// Encodes a consistency level. Returns `None` for the default level, which is linearizable.
 #[must_use]
 pub fn consistency(consistency: Consistency) -> Option<v1::Consistency> {
     use v1::consistency::Level;

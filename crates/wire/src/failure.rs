@@ -1,8 +1,9 @@
 //! The common form of all gRPC errors: the status of a unary call, or a failure inside the results
 //! of a pipeline.
 //!
-//! For a write, `UNAVAILABLE` and `DEADLINE_EXCEEDED` mean that the outcome is *unknown*, unless
-//! [`Failure::not_executed`] is set. Then a retry is safe under any request id.
+//! For a write, `UNAVAILABLE` and `DEADLINE_EXCEEDED` normally mean that the outcome is *unknown*.
+//! If [`Failure::not_executed`] is set, the write had no effect, and may be retried even with a new
+//! request id.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,10 +14,10 @@ use tonic::Code;
 use crate::check::Violation;
 use crate::pb::v1;
 
-/// The domain of all reasons, as in `google.rpc.ErrorInfo`.
+/// The `domain` that Jeton's errors carry in `google.rpc.ErrorInfo`.
 pub const DOMAIN: &str = "jeton";
 
-/// Metadata key: the leader's client address, if this node knows it and is not the leader.
+/// The metadata key under which a follower reports the leader's client address, if it is known.
 pub const LEADER: &str = "leader";
 
 /// Machine-readable failure reasons. They are stable, so programs may compare them.
@@ -46,7 +47,7 @@ pub mod reason {
     pub const OVERLOADED: &str = "OVERLOADED";
     /// A disk is full. Until there is space, only revocations are accepted.
     pub const DISK_FULL: &str = "DISK_FULL";
-    /// The request is larger than one command may be.
+    /// The request exceeds the size limit of a command.
     pub const TOO_LARGE: &str = "TOO_LARGE";
     /// The node has not started yet: it waits for its cluster, or recovers.
     pub const NOT_STARTED: &str = "NOT_STARTED";
@@ -56,8 +57,8 @@ pub mod reason {
     pub const SHUTTING_DOWN: &str = "SHUTTING_DOWN";
     /// The node's storage failed and it has stopped.
     pub const STORAGE_FAILED: &str = "STORAGE_FAILED";
-    /// Only the leader can do this, and this node is not the leader. Use the one in
-    /// [`super::LEADER`].
+    /// The operation requires the leader, and this node is not the leader. Retry at the address in
+    /// the metadata entry [`super::LEADER`].
     pub const NOT_LEADER: &str = "NOT_LEADER";
     /// The operation is not possible in the cluster's current state.
     pub const NOT_POSSIBLE_NOW: &str = "NOT_POSSIBLE_NOW";
@@ -199,7 +200,7 @@ impl From<v1::Failure> for Failure {
     }
 }
 
-/// Returns whole milliseconds, rounded up: a retry must not come too early.
+/// Converts a duration to milliseconds. Rounds up, so that a client never retries too early.
 fn millis_rounded_up(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }

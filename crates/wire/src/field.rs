@@ -1,8 +1,8 @@
-//! Defines how core values are encoded and decoded. Each type is defined once for both directions,
-//! and each message by one list of its fields ([`message!`]). A missing value is empty in the
-//! message.
+//! Converts core values to protobuf fields and back.
 //!
-//! If the list lacks a field of either side, it doesn't compile.
+//! One [`Wire`] implementation covers both directions. For a struct, [`message!`] generates it from
+//! a list of field pairs, and fails to compile if the list omits a field of the struct or of the
+//! message. `None` is encoded as an empty field.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +28,10 @@ pub(crate) trait Wire<P>: Sized {
     fn from_wire(pb: P) -> Result<Self, Violation>;
 }
 
-/// Adds `field` to the path of a violation, unless `field` is empty. The choices of a `oneof` are
-/// fields of the same message: their paths begin with `/` and replace `field`.
+/// Prepends `field` to the path of a violation, unless `field` is empty.
+///
+/// A path that begins with `/` is not prefixed, and only loses the slash. Members of a `oneof` use
+/// this, because the name of the `oneof` is not part of their path.
 pub(crate) fn prefix_path(field: &str, violation: Violation) -> Violation {
     let path = match violation.field.as_bytes().first() {
         _ if field.is_empty() => return violation,
@@ -41,7 +43,7 @@ pub(crate) fn prefix_path(field: &str, violation: Violation) -> Violation {
     Violation { field: path, ..violation }
 }
 
-/// Decodes the value of the field with this name.
+/// Decodes a protobuf value. `field` is its name, which is added to the path of any violation.
 pub(crate) fn read<P, T: Wire<P>>(field: &str, pb: P) -> Result<T, Violation> {
     T::from_wire(pb).map_err(|violation| prefix_path(field, violation))
 }
@@ -58,7 +60,7 @@ pub(crate) fn read_list<P, T: Wire<P>>(values: Vec<P>) -> Result<Vec<T>, Violati
     values.into_iter().enumerate().map(read).collect()
 }
 
-/// An optional value, for messages that can represent a missing one.
+/// Converts an `Option` to an optional protobuf field.
 impl<P, T: Wire<P>> Wire<Option<P>> for Option<T> {
     fn to_wire(&self) -> Option<P> {
         self.as_ref().map(Wire::to_wire)
@@ -109,7 +111,7 @@ macro_rules! impl_numbers {
 }
 impl_numbers!(DurationMs, Fence, Generation, Position, UnixMs);
 
-/// Defines optional values that are empty in the message if they are missing.
+/// Implements [`Wire`] for `Option<T>`, where an empty string or empty bytes represent `None`.
 macro_rules! unless_empty {
     ($($type:ty = $pb:ty),* $(,)?) => {$(
         impl Wire<$pb> for Option<$type> {
@@ -184,7 +186,7 @@ unless_empty!(IpRange = String);
 macro_rules! choice {
     ($ours:ident = $pb:ty { $($value:ident: $name:ident),* $(,)? }, $unknown:expr) => {
         impl $crate::field::Wire<i32> for $ours {
-            #[allow(unreachable_patterns, reason = "some choices may grow")]
+            #[allow(unreachable_patterns, reason = "some enums are non-exhaustive")]
             fn to_wire(&self) -> i32 {
                 type Pb = $pb;
                 let pb = match self {
@@ -276,7 +278,7 @@ impl Wire<Option<v1::Binding>> for Binding {
     }
 }
 
-/// The origin of a request. Unset means unknown.
+/// Converts the device and IP address of a request. The field is unset if both are unknown.
 impl Wire<Option<v1::Origin>> for Origin {
     fn to_wire(&self) -> Option<v1::Origin> {
         let origin = v1::Origin { device: self.device.to_wire(), ip: self.ip.to_wire() };
@@ -289,7 +291,7 @@ impl Wire<Option<v1::Origin>> for Origin {
     }
 }
 
-/// The grace period, and whether it lasts until the successor is used.
+/// Converts a grace period to the two protobuf fields `grace_ms` and `grace_until_used`.
 impl Wire<(Option<u64>, bool)> for Option<Grace> {
     fn to_wire(&self) -> (Option<u64>, bool) {
         (self.map(|grace| grace.time().0), self.is_some_and(Grace::is_until_used))
@@ -310,7 +312,7 @@ macro_rules! impl_lists {
             }
 
             fn from_wire(pb: Vec<$pb>) -> Result<Self, Violation> {
-                #[allow(unused_mut, reason = "not all are sorted")]
+                #[allow(unused_mut, reason = "only some lists are sorted")]
                 let mut all: Self = read_list(pb)?;
                 $(all.sort_by_key($key);)?
                 Ok(all)
@@ -336,12 +338,15 @@ impl Wire<v1::Precondition> for Precondition {
     }
 }
 
-/// Implements [`Wire`] for a struct by mapping its fields to protobuf fields. `beside` lists fields
-/// that only the message has, and `without` lists fields that only the struct has.
+/// Implements [`Wire`] for a struct, from a list of `struct_field: protobuf_field` pairs. `a: b +
+/// c` maps one struct field to two protobuf fields.
+///
+/// `beside` lists the fields that only the message has, and `without` lists the fields that only
+/// the struct has. The conversion sets those fields to their defaults.
 macro_rules! message {
     ($ours:ident = $pb:ident { $($field:ident: $name:ident $(+ $more:ident)?),* $(,)? }
         $(beside { $($beside:ident),* $(,)? })? $(without { $($without:ident),* $(,)? })?) => {
-        #[allow(unused_parens, clippy::double_parens, reason = "one field may have two names")]
+        #[allow(unused_parens, clippy::double_parens, reason = "a field may map to a pair")]
         impl $crate::field::Wire<$crate::pb::v1::$pb> for $ours {
             fn to_wire(&self) -> $crate::pb::v1::$pb {
                 $(let ($name $(, $more)?) = $crate::field::Wire::to_wire(&self.$field);)*
@@ -353,7 +358,10 @@ macro_rules! message {
 
             fn from_wire(pb: $crate::pb::v1::$pb) -> Result<Self, $crate::check::Violation> {
                 Ok(Self {
-                    $($field: $crate::field::read(stringify!($name), (pb.$name $(, pb.$more)?))?,)*
+                    $($field: $crate::field::decode_field(
+                        stringify!($name),
+                        (pb.$name $(, pb.$more)?),
+                    )?,)*
                     $($($without: Default::default(),)*)?
                 })
             }

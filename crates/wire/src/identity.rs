@@ -9,22 +9,22 @@ use crate::check::Violation;
 use crate::field::{Wire as _, choice, read};
 use crate::pb::admin_v1 as pb;
 
-/// An identity in a request.
+/// A caller identity, as decoded from an admin request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestedIdentity {
     /// The identity's name.
     pub name: IdentityName,
-    /// The names in its certificates.
+    /// The certificate names that authenticate a caller as this identity.
     pub certificates: Vec<Arc<str>>,
     /// The identity's API keys. Only new keys carry a hash.
     pub keys: Vec<RequestedKey>,
-    /// Its permissions.
+    /// The roles that are granted to the identity.
     pub grants: Vec<Grant>,
-    /// The version that the caller has read.
+    /// The expected current version, which detects concurrent changes.
     pub version: u64,
 }
 
-/// A key in a request.
+/// An API key or OAuth client secret, as decoded from an admin request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestedKey {
     /// An existing key.
@@ -70,7 +70,7 @@ pub fn from_pb(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Vio
     })
 }
 
-/// Decodes the keys in `field`.
+/// Decodes a list of API keys or client secrets. `field` is the list's path in error messages.
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
@@ -78,6 +78,7 @@ pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>, Viola
     let keys = keys.iter().enumerate().map(|(index, key)| {
         let invalid = |problem: &str| Violation::new(&format!("{field}[{index}]"), problem);
         let ends_at = key.ends_at_unix_ms.map(UnixMs);
+        // A new key has a hash and the number 0. An existing key has only its number.
         match (key.number, &key.sha256[..]) {
             (0, hash) => {
                 let hash = hash.try_into().map(KeyHash);
@@ -85,7 +86,7 @@ pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>, Viola
                 Ok(RequestedKey::New { hash, ends_at })
             }
             (number, []) => Ok(RequestedKey::Existing { number, ends_at }),
-            _ => Err(invalid("has a number and a hash: new ones have no number")),
+            _ => Err(invalid("has a number and a hash: a new key must have no number")),
         }
     });
     keys.collect()

@@ -6,20 +6,20 @@
 //!         outcome ◀──decode_response── response ◀═══ encode_response ◀─ reply
 //! ```
 //!
-//! * [`operation`] is the table of all operations. Each has a file with its four steps, in the
+//! * [`operation`] is the table of all operations. Each has a file with its conversions, in the
 //!   folder of its service: [`token`], [`revocation`], [`session`], [`lock`], [`record`],
 //!   [`transaction`].
 //! * [`encode`], [`decode`], [`reply`] and [`answer`] contain what the operations share. Most
-//!   operations define their steps by lists of fields (`field`, `request`) and single lines
-//!   (`response`). [`query`] contains the queries of reads.
+//!   operations define their conversions with the macros in three private modules
+//!   (`field`, `request`, `response`). [`query`] contains the queries of reads.
 //! * [`failure::Failure`] is the common form of all gRPC errors. Its details are sent as
 //!   `google.rpc` messages.
 //! * [`resp`] reads requests of the Redis protocol, and writes the replies.
 //! * [`rpc`] sends messages as bytes, in the same way for all calls.
 //! * A *refusal* (the answer "no") is not a failure. [`refusal`] defines which is which.
 //!
-//! This crate checks all input from outside, and names the wrong field. It never makes decisions of
-//! the state machine, and uses no socket and no clock.
+//! This crate validates all external input, and reports the invalid field. It contains none of the
+//! state machine's rules, and uses no socket and no clock.
 
 // Validation, errors and framing.
 pub mod check;
@@ -64,8 +64,8 @@ pub use check::Violation;
 pub use failure::Failure;
 pub use operation::transaction;
 
-/// The optional request header with the expected cluster id in hexadecimal. No other cluster
-/// executes the request.
+/// An optional request header with the id of the cluster that the caller expects, in hexadecimal. A
+/// node of any other cluster rejects the request.
 pub const CLUSTER_HEADER: &str = "jeton-cluster";
 
 /// The API's description, a `google.protobuf.FileDescriptorSet` with all comments. Reflection

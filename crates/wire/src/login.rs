@@ -1,4 +1,4 @@
-//! The history of logins.
+//! Converts the events in the history of logins to protobuf messages and back.
 
 use jeton_types::reply::{LoginEvent, LoginEventKind};
 

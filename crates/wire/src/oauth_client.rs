@@ -10,7 +10,7 @@ use crate::field::{Wire as _, choice, read};
 use crate::identity::{self, RequestedKey};
 use crate::pb::admin_v1 as pb;
 
-/// A client in a request.
+/// An OAuth client, as decoded from an admin request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestedClient {
     /// The tenant whose tokens the client uses.
@@ -19,9 +19,9 @@ pub struct RequestedClient {
     pub id: ClientId,
     /// The client's settings, without its secrets.
     pub client: OauthClient,
-    /// The client's secrets. New ones have a hash.
+    /// The client's secrets. Only new secrets carry a hash.
     pub secrets: Vec<RequestedKey>,
-    /// The version that the caller has read.
+    /// The expected current version, which detects concurrent changes.
     pub version: u64,
 }
 
@@ -31,6 +31,7 @@ pub struct RequestedClient {
 /// Returns a [`Violation`] that names the invalid field.
 pub fn from_pb(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Violation> {
     let client = check::required("client", client)?;
+
     let kind = match pb::OauthClientKind::try_from(client.kind) {
         Ok(pb::OauthClientKind::ResourceServer) => {
             OauthKind::ResourceServer { audience: Arc::from(client.audience.as_str()) }
@@ -43,6 +44,7 @@ pub fn from_pb(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Viol
         Ok(pb::OauthClientKind::Public) => OauthKind::Public,
         Err(_) => return Err(Violation::new("client.kind", "is unknown")),
     };
+
     let (tenant, id) = decode_ids(&client.tenant, &client.id, "client.")?;
     Ok(RequestedClient {
         tenant,

@@ -1,8 +1,8 @@
 //! The table of operations. Server, client and metrics all use it, so every operation is listed
 //! once.
 //!
-//! To add an operation, add a row. The compiler then asks for the file that the row names, with the
-//! operation's four steps, as in [`crate::token`].
+//! To add an operation, add a row to the table. Then create the module that the row names, with the
+//! four conversion functions that [`crate::token`] describes.
 
 pub mod transaction;
 
@@ -22,18 +22,20 @@ use crate::pb::v1::operation_result::Response;
 use crate::refusal;
 use crate::reply::internal_error;
 
-/// The commands of all mutations, under the mutations' names.
+/// Re-exports each command type under the name of its operation, so that macros can find it.
 mod command {
     pub(super) use jeton_types::command::Signal as SendSignal;
     pub(super) use jeton_types::command::*;
 }
 
-/// Passes the table to a macro, for code that needs a case for each operation. A row contains
+/// Invokes the macro `$with` with the table of all operations, to generate code for each of them.
+/// Each row has three columns:
 ///
-/// * the name, as in the messages,
-/// * the module of this crate with its conversions: a folder for the service, and a file with the
-///   operation's name in metrics,
-/// * where its response holds a refusal: the module of its `outcome`, or a `field` of its own.
+/// * The operation's name in the protobuf messages.
+/// * The module with its conversions, as `service::operation`. The second part is also the
+///   operation's label in metrics.
+/// * Where the response stores a refusal. This is `field` for a plain `refusal` field, `parts` for
+///   a transaction, and otherwise the generated module that defines the response's `Outcome`.
 #[macro_export]
 macro_rules! operations {
     ($with:ident) => {
@@ -116,7 +118,8 @@ macro_rules! service {
     };
 }
 
-/// Returns the refusal in a response. The first argument is the refusal's location from the table.
+/// Returns the refusal in a response, if any. The first argument is the third column of
+/// `operations!`, which tells where the response stores a refusal.
 macro_rules! refusal_in {
     (field $response:ident) => {
         $response.refusal.as_ref()
@@ -133,7 +136,8 @@ macro_rules! refusal_in {
 }
 pub(crate) use refusal_in;
 
-/// Stores a refusal in a response. The first argument is the refusal's location from the table.
+/// Stores a refusal in a response. The first argument is the third column of `operations!`, which
+/// tells where the response stores a refusal.
 macro_rules! set_refusal {
     (field $response:ident $refusal:ident) => { $response.refusal = Some($refusal) };
     (parts $response:ident $refusal:ident) => {
@@ -144,7 +148,7 @@ macro_rules! set_refusal {
     };
 }
 
-/// Sets the position of a write response, or the read mark of a read response.
+/// Sets the position in a response. A read response also gets the read's maximum staleness.
 macro_rules! set_position {
     (reads $response:ident $at:ident) => {
         $response.read = Some($at)
@@ -165,9 +169,11 @@ macro_rules! request_name {
     };
 }
 
-/// Decodes and checks a request: a mutation has a request id, a read its consistency.
+/// Decodes and validates a request, including the request id of a write or the consistency level of
+/// a read.
 macro_rules! decode_checked {
-    // A dry run is a read, so it has no request id.
+    // `RevokeWhere` decodes the shared fields itself, because its dry run is a read without a
+    // request id.
     (writes revocation revoke_where $request:ident) => {
         crate::revocation::revoke_where::decode_request($request)?
     };
@@ -191,7 +197,7 @@ macro_rules! decode_checked {
 macro_rules! encode_done {
     (reads $name:ident $folder:ident $label:ident $position:ident $done:ident $mac:ident) => {{
         let _ = ($position, $done, $mac);
-        Err(internal_error("a read was answered as a mutation"))
+        Err(internal_error("a read received the reply of a write"))
     }};
     ($writes:ident $name:ident $folder:ident $label:ident
         $position:ident $done:ident $mac:ident) => {{
@@ -201,7 +207,7 @@ macro_rules! encode_done {
     }};
 }
 
-/// A mutation, as a client sends it.
+/// A write command that a client can encode as a request, and whose response it can decode.
 pub trait Mutation {
     /// The decoded response.
     type Answer;
@@ -237,7 +243,7 @@ macro_rules! table {
     ($($sort:ident {
         $($name:ident $folder:ident::$label:ident $location:ident;)*
     })*) => {
-        /// An operation of the API, by its name.
+        /// Identifies an operation of the API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Kind {
             $($(
@@ -362,8 +368,8 @@ macro_rules! table {
             }
         }
 
-        /// Converts the state machine's reply to a response. `mac` belongs to the issued token:
-        /// generation 0 for a new family, or the successor for a rotation or a replay.
+        /// Converts the state machine's reply to a response. If the reply issues a native token,
+        /// `mac` must be that token's MAC.
         ///
         /// # Errors
         /// Returns a [`Failure`] for refusals that [`crate::refusal`] maps to errors, and for a
@@ -372,7 +378,7 @@ macro_rules! table {
             let position = reply.position;
             let done = match reply.outcome {
                 Ok(done) => done,
-                Err(refusal) => return refuse(kind, mark(position, None), refusal),
+                Err(refusal) => return refuse(kind, read_mark(position, None), refusal),
             };
             match kind {
                 $($(Kind::$name => encode_done!($sort $name $folder $label position done mac),)*)*
@@ -409,8 +415,8 @@ macro_rules! table {
 }
 operations!(table);
 
-/// Encodes a refusal with a message that fits the operation: for a record, a message about tokens
-/// or signing in would be wrong.
+/// Encodes a refusal. Record operations get their own messages, because the default messages refer
+/// to tokens and to signing in.
 fn encode_refusal(kind: Kind, refusal: Refusal) -> Result<v1::Refusal, Failure> {
     let message = refusal_message(kind, &refusal);
     let mut pb = refusal::encode(refusal)?;
@@ -420,13 +426,14 @@ fn encode_refusal(kind: Kind, refusal: Refusal) -> Result<v1::Refusal, Failure> 
     Ok(pb)
 }
 
-/// Returns the record-specific message for a refusal, where [`refusal::message`] would refer to
-/// tokens.
+/// Returns the message that a record operation uses for this refusal. Returns `None` if the default
+/// from [`refusal::message`] applies.
 #[must_use]
 pub fn refusal_message(kind: Kind, refusal: &Refusal) -> Option<&'static str> {
     if !kind.path().starts_with("/jeton.v1.RecordService/") {
         return None;
     }
+
     Some(match refusal {
         Refusal::NotFound => "there is no such record, or it has ended",
         Refusal::Revoked(_) => "what the record belongs to was revoked",

@@ -1,37 +1,38 @@
-//! Limits the number of parts in a request. They are counted before any of them takes memory.
+//! Limits the number of *parts* in a request, which are the entries of all its lists and maps.
 //!
-//! An empty part has two bytes in the message, but hundreds after decoding. Within the size limit
-//! of a message, a million of them could take all of a node's memory, only to be refused. So the
-//! server scans the bytes of a request before it decodes them. The scan skips fields that can't
-//! contain many parts.
+//! An empty entry takes two bytes on the wire, but hundreds of bytes after decoding. A message
+//! within the size limit could hold a million entries, and exhaust a node's memory before
+//! validation rejects it. The server therefore counts the entries in the raw bytes before it
+//! decodes a request. The scan skips fields that can't contain lists or maps.
 
 use bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// Maximum number of list and map entries in a request, across all depths. Each operation counts as
-/// eight.
+/// Maximum number of list and map entries in a request, at all nesting levels together. An
+/// operation in a pipeline or transaction counts as eight entries.
 pub const PARTS_MAX: usize = 131_072;
 
-/// Messages of this protocol are never nested deeper.
+/// The recursion limit of the scan. No message of this protocol is nested deeper.
 const DEPTH_MAX: usize = 16;
 
-/// A field that may contain many parts.
+/// A protobuf field that is a list or map, or that contains one at some depth.
 struct Field {
     number: u32,
-    /// The weight of each entry; 0 if the field is not a list or map.
+    /// How much each entry counts towards [`PARTS_MAX`]; 0 if the field is not a list or map.
     weight: usize,
-    /// The index of the field's message in `MESSAGES`, if that message has such fields.
+    /// The index in `MESSAGES` of the field's message type, if that type contains lists or maps.
     nested: Option<usize>,
 }
 
-// Generated from the .proto files by the build, and sorted by name.
+// Defines the `MESSAGES` table, sorted by name. `build.rs` generates it from the .proto files.
 include!(concat!(env!("OUT_DIR"), "/parts.rs"));
 
-/// Returns whether a request of this type has few enough parts. Accepts a request that can't be
-/// decoded: the decoder then reports the error.
+/// Returns whether an encoded request stays within [`PARTS_MAX`] list and map entries. Also returns
+/// `true` for a malformed request, so that the decoder reports the actual error.
 pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool {
     let name = || package.bytes().chain([b'.']).chain(name.bytes());
     let found = MESSAGES.binary_search_by(|(known, _)| known.bytes().cmp(name()));
+
     let mut remaining = Some(PARTS_MAX);
     if let Ok(index) = found {
         count_parts(index, request, DEPTH_MAX, &mut remaining);
@@ -39,8 +40,9 @@ pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool
     remaining.is_some()
 }
 
-/// Subtracts the parts of a message from `remaining`. Returns `None` if the message is malformed or
-/// exceeds the limit. Exceeding the limit also sets `remaining` to `None`.
+/// Counts the list and map entries of an encoded message, and subtracts their weight from
+/// `remaining`. Returns `None` if the message is malformed or exceeds the limit. Only exceeding the
+/// limit sets `remaining` to `None`.
 fn count_parts(
     message: usize,
     mut bytes: &[u8],
@@ -55,11 +57,15 @@ fn count_parts(
             skip_field(wire_type, number, &mut bytes, DecodeContext::default()).ok()?;
             continue;
         };
+
         let len = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
         let (part, rest) = bytes.split_at_checked(len)?;
         bytes = rest;
+
+        // Count this entry, and stop as soon as the limit is exceeded.
         *remaining = remaining.and_then(|remaining| remaining.checked_sub(field.weight));
         (*remaining)?;
+
         if let Some(nested) = field.nested
             && depth > 0
         {

@@ -1,7 +1,7 @@
-//! Encodes and decodes the messages that can hold any operation, or any result.
+//! Encodes and decodes pipeline messages, which can contain any operation or result.
 //!
-//! Their code is large. prost's functions are generic or inlined, so each crate that called them
-//! directly would compile all of it again.
+//! These wrappers reduce build time. prost's functions are generic or inlined, so every crate that
+//! called them directly would compile the code for all operations again.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,7 +10,7 @@ use crate::codec::decode_message;
 use crate::failure::Failure;
 use crate::pb::v1::{Operation, OperationResult, PipelineRequest, PipelineResponse};
 
-/// Decodes a message with operations.
+/// Decodes a pipeline request, which contains a batch of operations.
 ///
 /// # Errors
 /// Returns the errors of [`decode_message`].
@@ -18,7 +18,7 @@ pub fn decode_request(bytes: Bytes) -> Result<PipelineRequest, Failure> {
     decode_message(bytes)
 }
 
-/// Appends an encoded message with results to `out`.
+/// Encodes a pipeline response, and appends it to `out`.
 pub fn encode_response(response: &PipelineResponse, out: &mut Vec<u8>) {
     response.encode_raw(out);
 }

@@ -11,15 +11,15 @@ use jeton_types::read::{FamilyCursor, FamilyQuery};
 /// The query of a read.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Query {
-    /// Whether a token is the current head of an active family.
+    /// Checks whether a token is the newest token of an active family.
     Validate {
         /// The token.
         token: Presented,
-        /// The mac of a native token. It must be verified first.
+        /// The MAC of a native token, which the node must verify before it runs the query.
         mac: Option<Mac>,
         /// The client that the token must belong to, if set.
         client: Option<ClientId>,
-        /// Compared with the family's binding.
+        /// The key thumbprints that the caller presents. They must match the family's binding.
         binding: Binding,
     },
     /// A family, whether it is active, revoked or expired.
@@ -28,7 +28,7 @@ pub enum Query {
     FamilyByToken {
         /// The token, which may be the newest or an old one.
         token: Presented,
-        /// The mac of a native token. It must be verified first.
+        /// The MAC of a native token, which the node must verify before it runs the query.
         mac: Option<Mac>,
     },
     /// A page of families.
@@ -55,9 +55,9 @@ pub enum Query {
     Record {
         /// The record's kind.
         kind: RecordKind,
-        /// The record's own key, or an index key, which selects the newest record.
+        /// Selects the record by its primary key, or as the newest record with an index key.
         by: RecordName,
-        /// Whether to return a record that a suspension hides.
+        /// Whether to return the record even if one of its roots is suspended.
         include_suspended: bool,
     },
     /// A page of the records that have an index key.
@@ -110,17 +110,17 @@ pub struct RecordPageQuery {
     pub after: Option<KeyDigest>,
     /// Maximum number of records in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub records_max: u32,
-    /// Whether to return the records that a suspension hides.
+    /// Whether to include records that have a suspended root.
     pub include_suspended: bool,
 }
 
 /// A query for the result of a single flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlightQuery {
-    /// The lock of the flight.
+    /// The lock whose holder computes the result.
     pub lock: LockName,
     /// Only a result with a higher fence than this is accepted.
     pub after: Fence,
-    /// How long to wait while the lock's holder works.
+    /// How long to wait for the lock's holder to publish the result.
     pub wait: DurationMs,
 }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::pb::{admin_v1, v1};
 
+/// Implements `Debug` for messages so that only the listed fields are printed.
 macro_rules! prints_only {
     ($($name:ident { $($field:ident),* })*) => { prints_only! { v1: $($name { $($field),* })* } };
     ($package:ident: $($name:ident { $($field:ident),* })*) => {$(
@@ -42,6 +43,7 @@ prints_outcomes! {
     rotate_response { Rotated Replayed Superseded Refusal Adopted }
 }
 
+// `build.rs` parses this table, so that prost doesn't derive `Debug` for these messages.
 prints_only! {
     PresentedToken { kid, family_id, generation }
     Successor {}

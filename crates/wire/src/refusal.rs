@@ -9,7 +9,8 @@
 //! | `VersionMismatch` | data | `ABORTED`: read it again |
 //! | `LimitReached`, `StaleRequest`, `NameReused`, and all others | data | `FAILED_PRECONDITION` |
 //!
-//! No refusal has an effect that a retry could duplicate, so all are `not_executed`.
+//! "Data" means that the refusal is sent in a regular response. A refused request is always safe to
+//! retry, so every resulting gRPC error is marked as `not_executed`.
 
 use std::time::Duration;
 
@@ -24,10 +25,11 @@ use crate::field::{Wire as _, choice, message as fields, read, stored_text, unkn
 use crate::pb::v1;
 use v1::refusal::Code as Pb;
 
-/// Encodes a refusal as data, or as a failure according to the table.
+/// Encodes a refusal for use in a regular response.
 ///
 /// # Errors
-/// Returns a [`Failure`] for transient refusals and for invalid values.
+/// Returns a [`Failure`] for the refusals that are sent as gRPC errors: `RateLimited`,
+/// `SweepsPending` and `Invalid`.
 pub fn encode(refusal: Refusal) -> Result<v1::Refusal, Failure> {
     match refusal {
         Refusal::RateLimited { .. } | Refusal::SweepsPending { .. } | Refusal::Invalid { .. } => {
@@ -105,10 +107,11 @@ fn encode_as_data(refusal: Refusal) -> v1::Refusal {
         }
         Refusal::Replay => Pb::Replay,
         Refusal::Code(code) => encode_code_refusal(&mut pb, code),
-        // `encode` turned these into failures. A refusal without a code in this version has only a
-        // message.
+        // The refusals that become gRPC errors never get here, because `encode` handles them. Any
+        // other variant that has no protobuf code is sent with only its message.
         _ => Pb::Unspecified,
     };
+
     pb.code = code.into();
     pb
 }
@@ -175,7 +178,7 @@ pub fn message(refusal: &Refusal) -> String {
         Refusal::Revoked(by) if by.cause == RevocationCause::Suspension => {
             "it is suspended: it is active again when the suspension ends"
         }
-        // An expired root has no revocation position.
+        // Position 0 means that a root has expired, rather than being revoked.
         Refusal::Revoked(by) if by.position == Position(0) => {
             "what it belongs to has ended or never existed: the user must sign in again"
         }
@@ -278,10 +281,12 @@ pub fn message(refusal: &Refusal) -> String {
         Refusal::Code(CodeRefusal::Expired { .. }) => "the code has expired",
         _ => "refused by a rule that is newer than this node: upgrade it",
     };
+
     text.to_owned()
 }
 
-/// Returns the failure that an admin call returns for a refusal, according to the table above.
+/// Converts a refusal to the gRPC error that admin calls return. The module documentation lists the
+/// status codes.
 #[must_use]
 pub fn failure(refusal: Refusal) -> Failure {
     let (code, reason) = match &refusal {
@@ -296,6 +301,7 @@ pub fn failure(refusal: Refusal) -> Failure {
         Refusal::NameReused => (Code::FailedPrecondition, reason::NAME_REUSED),
         _ => (Code::FailedPrecondition, reason::REFUSED),
     };
+
     let mut failure = Failure::new(code, reason, message(&refusal)).not_executed();
     match refusal {
         Refusal::RateLimited { retry_after } | Refusal::SweepsPending { retry_after } => {
@@ -385,10 +391,11 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
 }
 
 fn require_field<T>(field: &str, part: Option<T>) -> Result<T, Violation> {
-    part.ok_or_else(|| Violation::new(field, "is missing in the answer"))
+    part.ok_or_else(|| Violation::new(field, "is missing in the response"))
 }
 
 fn decode_revoked(mut by: v1::Revoked) -> Result<RevokedBy, Violation> {
+    // Take the reason out first, so that it is not validated like text in a request.
     let reason = stored_text(std::mem::take(&mut by.reason));
     Ok(RevokedBy { reason, ..read("refusal.revoked", by)? })
 }

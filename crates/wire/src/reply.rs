@@ -1,4 +1,4 @@
-//! The parts that the responses of all operations share, as a server builds them.
+//! Server-side encoders and errors that the responses of all operations share.
 
 use bytes::Bytes;
 use jeton_types::ids::Mac;
@@ -8,18 +8,18 @@ use tonic::Code;
 use crate::failure::{Failure, reason};
 use crate::pb::v1;
 
-/// Creates the failure for an error that no input should be able to cause.
+/// Creates an `INTERNAL` failure, which indicates a bug in the server.
 #[must_use]
 pub fn internal_error(message: &'static str) -> Failure {
     Failure::new(Code::Internal, reason::INTERNAL, message)
 }
 
-/// Creates the failure for a reply of the state machine that belongs to another operation.
+/// Creates the internal error for a state machine reply whose type doesn't match the request.
 pub(crate) fn reply_mismatch() -> Failure {
     internal_error("the reply does not fit the request")
 }
 
-/// Encodes an issued token, with the mac of a native one.
+/// Encodes an issued token. `mac` must be set for a native token, and `None` for an opaque token.
 pub(crate) fn encode_issued(
     rotated: &Rotated,
     mac: Option<&Mac>,
@@ -30,6 +30,7 @@ pub(crate) fn encode_issued(
         (Some(_), None) => return Err(internal_error("an issued token has no mac")),
         (None, Some(_)) => return Err(internal_error("an opaque token has a mac")),
     };
+
     Ok(v1::IssuedToken {
         family_id: Bytes::copy_from_slice(&rotated.family.0),
         generation: rotated.generation.0,

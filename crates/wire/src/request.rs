@@ -1,4 +1,5 @@
-//! Defines requests for both directions: a client encodes them, and a server decodes them.
+//! Macros that generate an operation's `encode_request` for clients and `decode_request` for
+//! servers.
 
 /// Defines `encode_request` and `decode_request` for a mutation. The `checked by` function runs
 /// before the fields are decoded. Omit the field list if another file defines it with
@@ -58,7 +59,7 @@ macro_rules! read_request {
         pub(crate) fn decode_request(
             r: $crate::pb::v1::$pb,
         ) -> Result<$crate::query::Query, $crate::check::Violation> {
-            $crate::field::read(stringify!($field), r.$field).map($query)
+            $crate::field::decode_field(stringify!($field), r.$field).map($query)
         }
     };
 }

@@ -5,9 +5,9 @@
 //!  $5\r\nhello\r\n                          ◄──   "hello"
 //! ```
 //!
-//! The parser is incremental, and reads no byte twice. It never allocates memory for a length that
-//! a client has only declared. An oversized request is skipped and gets an error reply, so the
-//! connection stays usable.
+//! The parser is incremental, and reads no byte twice. It allocates memory only for data that has
+//! arrived, never for a length that a client has declared. An oversized request is skipped and gets
+//! an error reply, so the connection stays usable.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use jeton_types::reply::{RedisAnswer, format_float};
@@ -42,7 +42,7 @@ pub enum ProtocolError {
     #[error("Protocol error: expected '$', got '{}'", .0.escape_ascii())]
     ExpectedBulk(u8),
     /// A bulk string is longer than its declared length.
-    #[error("Protocol error: a word is longer than announced")]
+    #[error("Protocol error: a bulk string is longer than its declared length")]
     MissingCrlf,
     /// A line is too long.
     #[error("Protocol error: too big inline request")]
@@ -71,7 +71,8 @@ pub struct RequestParser {
     arg_count: usize,
     /// The number of arguments still to be read.
     args_remaining: usize,
-    /// The unread bytes of the current argument, including CRLF, once its length is known.
+    /// The number of unread bytes of the current argument, including CRLF. `None` until the
+    /// argument's header has been read.
     arg_bytes_remaining: Option<usize>,
     /// The total declared size of the arguments so far.
     total_bytes: usize,
@@ -84,6 +85,7 @@ impl RequestParser {
     /// Returns a [`ProtocolError`] for invalid RESP. The connection must then be closed.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Request>, ProtocolError> {
         loop {
+            // Start a new request: either an inline command, or an array with a `*<count>` header.
             if self.args_remaining == 0 {
                 match input.first() {
                     None => return Ok(None),
@@ -97,35 +99,45 @@ impl RequestParser {
                         args => return Ok(args.map(Request::Command)),
                     },
                 }
+
                 let Some(line) = read_line(input, LINE_BYTES_MAX)? else { return Ok(None) };
                 let count = parse_integer(&line[1..]).ok_or(ProtocolError::InvalidArrayLength)?;
-                // Redis ignores empty requests.
+                // A negative count is treated as an empty request, which is ignored, as in Redis.
                 self.arg_count = usize::try_from(count).unwrap_or_default();
                 if self.arg_count > ARRAY_LEN_MAX {
                     return Err(ProtocolError::InvalidArrayLength);
                 }
+
                 self.args_remaining = self.arg_count;
+                // The declared count is untrusted, so preallocate only a few slots.
                 self.args = Vec::with_capacity(self.args_remaining.min(16));
                 self.total_bytes = 0;
                 continue;
             }
+
+            // Read the `$<length>` header of the next argument, unless it has been read already.
             let Some(missing) = self.arg_bytes_remaining else {
                 let Some(first) = input.first() else { return Ok(None) };
                 if *first != b'$' {
                     return Err(ProtocolError::ExpectedBulk(*first));
                 }
+
                 let Some(line) = read_line(input, LINE_BYTES_MAX)? else { return Ok(None) };
                 let len = parse_integer(&line[1..]).and_then(|len| usize::try_from(len).ok());
                 let len = len
                     .filter(|len| *len <= BULK_BYTES_MAX)
                     .ok_or(ProtocolError::InvalidBulkLength)?;
+
                 self.total_bytes += len;
                 if self.is_too_large() {
                     self.args = Vec::new();
                 }
+                // The two extra bytes are the CRLF after the argument.
                 self.arg_bytes_remaining = Some(len + 2);
                 continue;
             };
+
+            // Read the argument's data, or discard the data if the request is too large.
             if self.is_too_large() {
                 let skipped = missing.min(input.len());
                 input.advance(skipped);
@@ -144,6 +156,8 @@ impl RequestParser {
                 input.advance(2);
                 self.args.push(word);
             }
+
+            // The argument is complete. Return the request if this was its last argument.
             self.arg_bytes_remaining = None;
             self.args_remaining -= 1;
             if self.args_remaining == 0 {
@@ -168,12 +182,15 @@ impl RequestParser {
         received + self.args.len() * (LINE_BYTES_MAX + size_of::<Bytes>())
     }
 
+    /// Returns whether the current request must be discarded. Multi-key commands have a higher
+    /// limit than other commands.
     fn is_too_large(&self) -> bool {
         let may_be_large = || match self.args.first() {
             Some(name) => MULTI_KEY_COMMANDS
                 .iter()
                 .any(|command| name.eq_ignore_ascii_case(command.as_bytes())),
-            // The command name has not been read yet.
+            // No command name is stored. Keep reading only if the name is still to come and is
+            // short, because it may turn out to be a multi-key command.
             None => self.args_remaining == self.arg_count && self.total_bytes <= LINE_BYTES_MAX,
         };
         self.is_large() && (self.total_bytes > MULTI_KEY_BYTES_MAX || !may_be_large())
@@ -189,6 +206,7 @@ fn read_line(input: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Pr
     let Some(end) = input.iter().take(bytes_max).position(|byte| *byte == b'\n') else {
         return if input.len() < bytes_max { Ok(None) } else { Err(ProtocolError::LineTooLong) };
     };
+
     let line = input.split_to(end + 1).freeze();
     let text = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]).len();
     Ok(Some(line.slice(..text)))
@@ -197,6 +215,7 @@ fn read_line(input: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Pr
 /// Consumes an inline command: one line of space-separated arguments.
 fn read_inline(input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
     let Some(line) = read_line(input, INLINE_BYTES_MAX)? else { return Ok(None) };
+
     let mut args = Vec::new();
     let mut rest = line.trim_ascii();
     while !rest.is_empty() {
@@ -217,6 +236,7 @@ fn read_inline_arg(rest: &mut &[u8]) -> Option<Vec<u8>> {
             (Some(b'"'), b'\\') => word.push(unescape(rest)?),
             (Some(b'\''), b'\\') if rest.starts_with(b"'") => word.push(unescape(rest)?),
             _ if quote == Some(byte) => {
+                // A closing quote must be followed by whitespace or the end of the line.
                 return rest.first().is_none_or(u8::is_ascii_whitespace).then_some(word);
             }
             _ => word.push(byte),
@@ -231,6 +251,7 @@ fn unescape(rest: &mut &[u8]) -> Option<u8> {
     let (byte, len) = match (*rest.first()?, digit(1).zip(digit(2))) {
         (b'x', Some((high, low))) => ((high << 4 | low) as u8, 3),
         (other, _) => {
+            // `\n`, `\r`, `\t`, `\b` and `\a` are control characters. Any other byte is literal.
             let named = b"nrtba".iter().position(|letter| *letter == other);
             (named.map_or(other, |nth| b"\n\r\t\x08\x07"[nth]), 1)
         }
@@ -356,6 +377,7 @@ mod tests {
         let mut parsed = Vec::new();
         let mut rest = bytes;
         let mut pieces = pieces.iter().cycle();
+
         while !rest.is_empty() {
             let piece = pieces.next().map_or(rest.len(), |piece| (*piece).clamp(1, rest.len()));
             input.extend_from_slice(&rest[..piece]);
@@ -364,6 +386,7 @@ mod tests {
                 parsed.push(request);
             }
         }
+
         Ok(parsed)
     }
 
@@ -384,7 +407,8 @@ mod tests {
             prop_assert_eq!(parsed, sent.collect::<Vec<_>>());
         }
 
-        /// Arbitrary input must not cause a panic, or an allocation for a declared length.
+        /// Arbitrary input must not make the parser panic, or allocate memory for data that never
+        /// arrives.
         #[test]
         fn no_input_can_break_the_parser(
             bytes in prop::collection::vec(
@@ -411,10 +435,13 @@ mod tests {
         let many = vec![b"SET".to_vec(); REQUEST_WORDS_MAX + 1];
         let all = [vec![b"SET".to_vec(), b"a".to_vec(), large], many, vec![b"PING".to_vec()]];
         let parsed = parse(&encode(&all), &[10_000]).unwrap();
+
         let large = Request::TooLarge { arg_count: 3, bytes: REQUEST_BYTES_MAX + 4 };
         let many = Request::TooLarge { arg_count: 10_001, bytes: 30_003 };
         let next = Request::Command(vec![Bytes::from_static(b"PING")]);
         assert_eq!(parsed, [large, many, next]);
+
+        // A multi-key command may exceed the normal limit on arguments.
         let keys = parse(&encode(&[vec![b"DEL".to_vec(); 20_000]]), &[7, 999]).unwrap();
         assert_eq!(keys, [Request::ManyKeys(vec!["DEL".into(); 20_000])]);
     }
@@ -429,6 +456,8 @@ mod tests {
         assert_eq!(error("*1\r\nGET\r\n"), ProtocolError::ExpectedBulk(b'G'));
         assert_eq!(error("*1\r\n$3\r\nGETS\r\n"), ProtocolError::MissingCrlf);
         assert_eq!(error(&"*".repeat(LINE_BYTES_MAX)), ProtocolError::LineTooLong);
+
+        // Empty requests are ignored without an error.
         let none: Vec<Request> = Vec::new();
         assert_eq!(parse(b"*0\r\n*-1\r\n\r\n", &[]).unwrap(), none);
     }
@@ -440,8 +469,10 @@ mod tests {
             Request::Command(words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect())
         };
         assert_eq!(parsed, [words(&["SET", "a", "1"]), words(&["PING"])]);
+
         let quoted = parse(b"SET \"a \\x41\\n\\\"\" 'it\\'s\\n' \"\"\n", &[]).unwrap();
         assert_eq!(quoted, [words(&["SET", "a A\n\"", "it's\\n", ""])]);
+
         for open in ["GET \"a\n", "GET 'a'b\n"] {
             assert_eq!(parse(open.as_bytes(), &[]), Err(ProtocolError::UnbalancedQuotes));
         }
@@ -455,6 +486,7 @@ mod tests {
             version.write(reply, &mut out);
             String::from_utf8(out).unwrap()
         };
+
         let map = RedisAnswer::Map(vec![(text("a"), RedisAnswer::Float(1.5))]);
         let pairs = RedisAnswer::Pairs(vec![(text("a"), RedisAnswer::Float(1.0))]);
         for (reply, two, three) in [

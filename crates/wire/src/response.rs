@@ -1,9 +1,8 @@
-//! Defines responses for both directions: a server builds them from the result of the state
-//! machine, and a client decodes them. If a response has a single value, one line of [`response!`]
-//! defines both.
+//! Macros that generate an operation's `encode_response` for servers and `decode_response` for
+//! clients. If the result is a single value, [`response!`] generates both functions.
 
-/// Defines how a client decodes a response with an `outcome`: as a refusal, or as the value of the
-/// matching pattern.
+/// Generates `decode_response` for a response with an `outcome` field. The caller supplies a match
+/// arm for each successful outcome, and the macro adds the arm for a refusal.
 macro_rules! response_decoder {
     ($(#[$doc:meta])* ($r:ident: $pb:ident, $mark:ident) -> $answer:ty {
         $($outcome:pat => $value:expr),* $(,)?
@@ -26,8 +25,9 @@ macro_rules! response_decoder {
 }
 pub(crate) use response_decoder;
 
-/// Defines the response to a mutation with a single value as its result. The value is a field
-/// beside the refusal, or one of the outcomes.
+/// Generates `encode_response` and `decode_response` for a write whose result is a single value.
+/// Use `Response { field }` if the value is a plain field, and `Response::Variant(value)` if it is
+/// a variant of the `outcome`.
 macro_rules! response {
     ($(#[$doc:meta])* $done:pat => $pb:ident { $($field:ident)? } -> $value_type:ty) => {
         /// The decoded response.
@@ -51,7 +51,7 @@ macro_rules! response {
     };
     ($(#[$doc:meta])* $done:pat => $pb:ident::$outcome:ident($value:expr) -> $value_type:ty
         $(, in $field:literal)?) => {
-        #[allow(unreachable_patterns, reason = "some take whatever was done")]
+        #[allow(unreachable_patterns, reason = "some patterns match every reply")]
         pub(crate) fn encode_response(
             done: jeton_types::reply::Done,
             _: Option<&jeton_types::ids::Mac>,
@@ -67,14 +67,14 @@ macro_rules! response {
         $crate::response::response_decoder!(
             $(#[$doc])*
             (r: $pb, position) -> $crate::answer::WriteOutcome<$value_type> {
-                Outcome::$outcome(pb) => $crate::field::read(concat!($($field)?), pb)?
+                Outcome::$outcome(pb) => $crate::field::decode_field(concat!($($field)?), pb)?
             }
         );
     };
 }
 pub(crate) use response;
 
-/// Defines the response to a read with a single value.
+/// Generates `encode_response` and `decode_response` for a read whose result is a single value.
 macro_rules! read_response {
     ($(#[$doc:meta])* $pb:ident::$outcome:ident($view:ty) $(, in $field:literal)?) => {
         /// Encodes the response.
@@ -91,7 +91,7 @@ macro_rules! read_response {
         $crate::response::response_decoder!(
             $(#[$doc])*
             (r: $pb, read) -> $crate::answer::ReadOutcome<$view> {
-                Outcome::$outcome(pb) => $crate::field::read(concat!($($field)?), pb)?
+                Outcome::$outcome(pb) => $crate::field::decode_field(concat!($($field)?), pb)?
             }
         );
     };

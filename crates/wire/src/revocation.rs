@@ -23,7 +23,7 @@ pub mod send_signal;
 pub mod suspend;
 pub mod track_access_token;
 
-/// Converts the reply to the revocation of a single target.
+/// Converts the state machine's reply for a revoked token or family to a [`Revocation`].
 fn to_revocation(done: &Done) -> Result<Revocation, Failure> {
     Ok(match done {
         Done::Revoked { already: false } => Revocation::Revoked,
@@ -49,13 +49,14 @@ message!(
     }
 );
 
-/// Encodes criteria only. Without any criteria they select the whole tenant, and the message states
-/// that explicitly.
+/// Builds a request that contains only the criteria. If there are no criteria, it sets
+/// `whole_tenant`, which the API requires for revoking everything.
 fn encode_criteria(matching: &Criteria) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest { whole_tenant: !matching.names_any(), ..matching.to_wire() }
 }
 
-/// Decodes the exceptions of a revocation, in `field`.
+/// Decodes the families and sessions that a revocation spares. `field` is the path of `families` in
+/// error messages.
 fn decode_except(
     families: &[Bytes],
     sessions: &[String],
@@ -69,19 +70,19 @@ fn decode_except(
     })
 }
 
-/// Decodes the exceptions in a response.
+/// Decodes the families and sessions that a response reports as spared by a revocation.
 pub(crate) fn decode_spared(families: &[Bytes], sessions: &[String]) -> Result<Except, Violation> {
     decode_except(families, sessions, "kept_family_ids")
 }
 
-/// Encodes the exceptions.
+/// Encodes the family ids and session ids that a revocation spares.
 pub(crate) fn encode_except(except: &Except) -> (Vec<Bytes>, Vec<String>) {
     let families = except.families.iter().map(Wire::to_wire);
     let sessions = except.sessions.iter().map(Wire::to_wire);
     (families.collect(), sessions.collect())
 }
 
-/// The root of a suspension.
+/// Converts the target of a `Suspend` or `Resume`, which is a required field.
 impl Wire<Option<v1::Suspendable>> for Suspendable {
     fn to_wire(&self) -> Option<v1::Suspendable> {
         use v1::suspendable::Root;

@@ -5,9 +5,10 @@
 //!          ◀─decode─ bytes ◀─           ◀═══        ◀─ bytes ◀─encode─
 //! ```
 //!
-//! Calls are generic only at their two ends. The code between is compiled once, and not again for
-//! each of a hundred methods. Streams keep their message types: there are few of them, and one
-//! carries almost all operations.
+//! For unary calls, only encoding and decoding are generic over the message type. The transport
+//! code handles plain bytes, so it is compiled once instead of for each of a hundred methods.
+//! Streaming calls stay fully generic: there are only a few, and the pipeline stream carries almost
+//! all operations.
 //!
 //! For each service, `build/services.rs` generates a client and a trait that use this module.
 

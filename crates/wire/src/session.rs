@@ -1,7 +1,7 @@
 //! Sessions, with one file for each operation, and the page tokens of their listings.
 //!
-//! A page token contains the last session or client of the page before, in hexadecimal. It is not
-//! secret and grants nothing: a caller that may list may begin anywhere.
+//! A page token is the hex-encoded id of the last session or client on the previous page. It needs
+//! no protection, because a caller that is allowed to list may start at any point.
 
 pub mod create_session;
 pub mod end_session;
@@ -19,7 +19,7 @@ use crate::check::Violation;
 use crate::field::{Wire, read};
 use crate::pb::v1;
 
-/// Returns the token of the page after `last`.
+/// Returns the page token that resumes a listing after the session or client id `last`.
 #[must_use]
 pub fn encode_page_token(last: &str) -> String {
     hex::encode(last.as_bytes())
@@ -32,6 +32,7 @@ fn parse_page_token<T, E>(
     if token.is_empty() {
         return Ok(None);
     }
+
     let text = hex::decode(token).and_then(|bytes| String::from_utf8(bytes).ok());
     let last = text.and_then(|text| parse_id(&text).ok());
     last.map(Some).ok_or_else(|| {
@@ -47,7 +48,8 @@ fn decode_clients(names: Vec<String>) -> Result<Vec<ClientId>, Violation> {
     names.into_iter().map(decode_client).collect()
 }
 
-/// The authorization server chooses the values, and Jeton doesn't interpret them.
+/// Converts the details of an authentication without validating them. The authorization server
+/// chooses the values, and Jeton doesn't interpret them.
 impl Wire<v1::Proof> for Proof {
     fn to_wire(&self) -> v1::Proof {
         v1::Proof {

@@ -48,6 +48,7 @@ pub fn stream_to_pb(
         Delivery::Push { url, .. } => pb::stream::Delivery::PushUrl(url.to_string()),
         Delivery::Logout { url } => pb::stream::Delivery::LogoutUrl(url.to_string()),
     };
+
     pb::Stream {
         tenant: tenant.to_string(),
         id: id.to_string(),
@@ -67,7 +68,7 @@ pub fn stream_to_pb(
     }
 }
 
-/// The change to a stream that a request contains.
+/// A decoded `SetStream` request: the fields of a stream that the caller wants to change.
 #[derive(Debug)]
 pub struct StreamChange {
     requested: pb::Stream,
@@ -77,7 +78,7 @@ pub struct StreamChange {
     status: Option<Status>,
 }
 
-/// Decodes a change, with the stream's tenant and name.
+/// Decodes a `SetStream` request into the stream's tenant, its id, and the requested change.
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
@@ -87,8 +88,10 @@ pub fn decode_stream_change(
     let pb::SetStreamRequest { stream, authorization } = request;
     let requested = check::required("stream", stream)?;
     let (tenant, id) = decode_stream_ids(&requested.tenant, &requested.id, "stream.")?;
+
     let authorization = authorization.trim_ascii();
     let authorization = (!authorization.is_empty()).then(|| Hidden(authorization.to_vec()));
+
     let delivery = match requested.delivery.clone() {
         None => None,
         Some(pb::stream::Delivery::Poll(true)) => Some(Delivery::Poll),
@@ -101,13 +104,15 @@ pub fn decode_stream_change(
         }
         Some(pb::stream::Delivery::LogoutUrl(url)) => Some(Delivery::Logout { url: url.into() }),
     };
+
     let is_unspecified = requested.status == i32::from(pb::StreamStatus::Unspecified);
     let status = if is_unspecified { None } else { Some(read("stream.status", requested.status)?) };
     Ok((tenant, id, StreamChange { requested, delivery, authorization, status }))
 }
 
 impl StreamChange {
-    /// Returns the stream after the change. Fields that aren't named stay as they are.
+    /// Applies the change to the stream `before`, or creates a stream if `before` is `None`. Fields
+    /// that the request leaves unset keep their values.
     ///
     /// # Errors
     /// Returns a [`Violation`] if a new stream has no delivery method, or if an authorization is
@@ -119,7 +124,9 @@ impl StreamChange {
         let before = before.unwrap_or_else(new);
         let or_current =
             |value: String, current| if value.is_empty() { current } else { Arc::from(value) };
-        // An operator who sets the delivery method takes over the stream.
+
+        // If the operator sets the delivery method, the stream no longer counts as redirected by
+        // its owner.
         let redirected = before.redirected && delivery.is_none();
         let mut delivery = match (delivery, before.delivery) {
             (None, _) if is_new => {
@@ -127,13 +134,15 @@ impl StreamChange {
                 return Err(Violation::new("stream.delivery", problem));
             }
             (None, current) => current,
-            // The credentials for the old address must not be sent to another one.
+            // Keep the stored `Authorization` header only if the push URL is unchanged, so that the
+            // credential is never sent to a different URL.
             (
                 Some(Delivery::Push { url, authorization: None }),
                 Delivery::Push { url: before, authorization },
             ) if url == before => Delivery::Push { url, authorization },
             (Some(delivery), _) => delivery,
         };
+
         if authorization.is_some() {
             let Delivery::Push { authorization: header, .. } = &mut delivery else {
                 let problem = "is only for streams that push events: leave it out";
@@ -141,11 +150,15 @@ impl StreamChange {
             };
             *header = authorization;
         }
+
+        // An empty list in the request means "unchanged", but an empty stored list means "all
+        // types".
         let events = match &requested.events[..] {
             [] => before.events,
             [all] if all == "all" => Vec::new(),
             event_types => event_types.iter().map(|event| Arc::from(event.as_str())).collect(),
         };
+
         Ok(Stream {
             owner: or_current(requested.owner, before.owner),
             audience: or_current(requested.audience, before.audience),

@@ -16,10 +16,11 @@ use crate::pb::rpc;
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 const RETRY_INFO: &str = "type.googleapis.com/google.rpc.RetryInfo";
 const BAD_REQUEST: &str = "type.googleapis.com/google.rpc.BadRequest";
-/// The key of [`Failure::not_executed`] in `ErrorInfo.metadata`: Google's model has no field for
-/// it.
+/// The key under which [`Failure::not_executed`] is sent in `ErrorInfo.metadata`, because
+/// `google.rpc` has no dedicated field for it.
 const NOT_EXECUTED: &str = "not_executed";
-/// Longest text in the header `grpc-message`. The details contain the whole text.
+/// The size to which the `grpc-message` header is truncated. The status details contain the full
+/// message.
 const MESSAGE_BYTES_MAX: usize = 1_024;
 
 fn pack_any(type_url: &str, message: &impl Message) -> Any {
@@ -36,10 +37,12 @@ impl From<Failure> for Status {
             metadata,
         };
         let mut details = vec![pack_any(ERROR_INFO, &info)];
+
         if let Some(after) = failure.retry_after {
             let retry_delay = prost_types::Duration::try_from(after).ok();
             details.push(pack_any(RETRY_INFO, &rpc::RetryInfo { retry_delay }));
         }
+
         if !failure.violations.is_empty() {
             let field_violations = failure
                 .violations
@@ -51,6 +54,7 @@ impl From<Failure> for Status {
                 .collect();
             details.push(pack_any(BAD_REQUEST, &rpc::BadRequest { field_violations }));
         }
+
         let code = failure.code;
         let message = failure.message.into_owned();
         let status = rpc::Status { code: code as i32, message: message.clone(), details };
@@ -70,14 +74,15 @@ impl From<Status> for Failure {
 }
 
 impl From<&Status> for Failure {
-    /// Reads the details. A status without details came from the transport or from another server,
-    /// so its outcome is unknown.
+    /// Rebuilds a failure from the details of a gRPC status. A status without details comes from
+    /// the transport or from a server other than Jeton, so the call's outcome is unknown.
     fn from(status: &Status) -> Self {
         let mut failure = Self::new(status.code(), reason::TRANSPORT, status.message().to_owned());
         let details = match rpc::Status::decode(status.details()) {
             Ok(details) if details.code == status.code() as i32 => details,
             _ => return failure,
         };
+
         if !details.message.is_empty() {
             failure.message = Cow::Owned(details.message);
         }
@@ -88,7 +93,7 @@ impl From<&Status> for Failure {
     }
 }
 
-/// Reads a detail of a known type, and ignores others.
+/// Copies one `google.rpc` error detail into `failure`. Ignores unknown and malformed details.
 fn merge_detail(failure: &mut Failure, detail: &Any) {
     match detail.type_url.as_str() {
         ERROR_INFO => {

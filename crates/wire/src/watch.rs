@@ -13,11 +13,11 @@ use crate::revocation;
 /// A cursor in a cluster's revocation feed, from which a watcher can resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FeedPlace {
-    /// The cluster's id. Positions of another cluster have no meaning here.
+    /// The id of the cluster. The cursor's position is only valid in this cluster.
     pub cluster: ClusterId,
-    /// Everything up to this position was received.
+    /// The watcher has received all changes up to and including this position.
     pub position: Position,
-    /// The time of that position, by the cluster's clock.
+    /// The cluster's time at `position`.
     pub at: UnixMs,
 }
 
@@ -41,12 +41,13 @@ pub fn decode_cursor(field: &str, pb: &v1::FeedPosition) -> Result<FeedPlace, Vi
     Ok(FeedPlace { cluster, position: Position(pb.position), at: UnixMs(pb.at_unix_ms) })
 }
 
-/// Encodes the revocations of an entry.
+/// Encodes a feed entry for watchers, without the changes that are only for Shared Signals streams.
 #[must_use]
 pub fn encode_event(cluster: ClusterId, entry: &FeedEntry) -> v1::RevocationEvent {
     let at = FeedPlace { cluster, position: entry.position, at: entry.at };
     v1::RevocationEvent {
         at: Some(encode_cursor(&at)),
+        // An entry that never expires is sent without an expiry time.
         until_unix_ms: (entry.until != UnixMs(u64::MAX)).then_some(entry.until.0),
         changes: entry
             .changes
@@ -164,17 +165,18 @@ mod tests {
 
     #[test]
     fn every_change_round_trips() {
-        let subject = SubjectId::new("alice").expect("a good id");
-        let client = ClientId::new("web").expect("a good id");
-        let session = SessionId::new("sid").expect("a good id");
+        let subject = SubjectId::new("alice").expect("the id should be valid");
+        let client = ClientId::new("web").expect("the id should be valid");
+        let session = SessionId::new("sid").expect("the id should be valid");
         let family = FamilyId([7; 16]);
-        let jti = Jti::new("t").expect("a good id");
+        let jti = Jti::new("t").expect("the id should be valid");
         let roots = [
             Suspendable::Subject(subject.clone()),
             Suspendable::Client(client.clone()),
             Suspendable::Family(family),
             Suspendable::Tenant,
         ];
+
         let mut changes = vec![
             Change::FamilyRevoked { family, cause: RevocationCause::Reuse },
             Change::SessionEnded { session: session.clone() },
@@ -188,7 +190,7 @@ mod tests {
             Change::Cutoff {
                 subject: Some(subject.clone()),
                 client: Some(client.clone()),
-                device: Some(DeviceId::new("phone").expect("a good id")),
+                device: Some(DeviceId::new("phone").expect("the id should be valid")),
                 session: Some(session),
                 except: Except::default(),
             },
@@ -199,17 +201,19 @@ mod tests {
             changes.push(Change::Suspended { what: what.clone() });
             changes.push(Change::Resumed { what });
         }
+
         for until in [UnixMs(9), UnixMs(u64::MAX)] {
             let changes = changes.clone();
             let entry = FeedEntry { position: Position(5), at: UnixMs(4), until, changes };
             let cluster = ClusterId([3; 16]);
             assert_eq!(decode_event(encode_event(cluster, &entry)), Ok((cluster, entry.clone())));
+
             let mut more = entry.clone();
             more.changes.push(Change::Ended(Box::default()));
             assert_eq!(
                 encode_event(cluster, &more),
                 encode_event(cluster, &entry),
-                "those are for streams"
+                "changes that are only for streams must not be sent to watchers"
             );
         }
     }

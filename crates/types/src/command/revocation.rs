@@ -1,4 +1,4 @@
-//! Commands that revoke everything that matches.
+//! Commands that revoke many logins at once, selected by criteria or by grant.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::ids::{
     cutoff_keys,
 };
 
-/// See [`super::Operation::RevokeWhere`].
+/// The arguments of [`super::Operation::RevokeWhere`], which revokes all matching logins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "RevokeWhere")]
 pub struct RevokeWhere {
@@ -18,19 +18,22 @@ pub struct RevokeWhere {
     pub matching: Criteria,
     /// Families and sessions to spare even if they match.
     pub except: Except,
-    /// Reported to callers that the revocation affects; free text.
+    /// A free-text reason, which is returned in the refusals that this revocation causes.
     pub reason: Option<Arc<str>>,
-    /// Keeps the records that are not logins. Only allowed without criteria.
+    /// Whether to log out all users of the tenant, but keep the records that are not logins. Only
+    /// allowed if `matching` has no criteria.
     pub all_users: bool,
 }
 
-/// The criteria of a revocation. It affects everything that matches *all* given fields; without
-/// any, the whole tenant.
+/// The criteria of a revocation. A login is revoked if it matches *all* fields that are set. If no
+/// field is set, the revocation affects the whole tenant.
 ///
-/// Subject, client, device and session are *exact keys*. If only these are given, the revocation is
-/// a cutoff, which also revokes what is created later from something older. Otherwise it is a
-/// *predicate*: it revokes the families and sessions that match at its position, and everything
-/// that depends on them.
+/// Subject, client, device and session are *exact keys*. A revocation with only exact keys is a
+/// *cutoff*. A cutoff also revokes logins that are created later but have an earlier origin, such
+/// as a family created from an older authorization code.
+///
+/// A revocation with any other criterion is a *predicate*. It revokes the families and sessions
+/// that match at its position, and everything that depends on them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Criteria {
     /// Families and sessions of this subject.
@@ -43,8 +46,8 @@ pub struct Criteria {
     pub session: Option<SessionId>,
     /// Families and sessions with this value of the attribute `region`.
     pub region: Option<Arc<str>>,
-    /// Families and sessions last seen at an address in this range. If no address was seen, the
-    /// attribute `ip` is compared.
+    /// Families and sessions whose most recent IP address is in this range. If a login has no
+    /// recorded address, its `ip` attribute is used instead.
     pub ip: Option<IpRange>,
     /// Families and sessions with these attributes. At most [`crate::limits::ATTRIBUTES_MAX`];
     /// sorted by name, names unique.
@@ -69,7 +72,7 @@ impl Criteria {
         region.is_none() && ip.is_none() && attributes.is_empty() && created_before.is_none()
     }
 
-    /// Returns the exact keys, in the order of the bits in a cutoff's mask.
+    /// Returns subject, client, device and session, in the order of the bits in [`crate::mask`].
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn keys(&self) -> [Option<&str>; 4] {
@@ -78,8 +81,9 @@ impl Criteria {
     }
 }
 
-/// The families and sessions that a revocation spares, at most [`crate::limits::EXCEPTIONS_MAX`] in
-/// total. They must still be active at the revocation's position: nothing is reactivated.
+/// The families and sessions that are exempt from a revocation, at most
+/// [`crate::limits::EXCEPTIONS_MAX`] in total. An exception never reactivates a login that had
+/// already ended before the revocation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Except {
     /// The families to spare. A family that is bound to a session still ends with that session.
@@ -88,16 +92,17 @@ pub struct Except {
     pub sessions: Vec<SessionId>,
 }
 
-/// See [`super::Operation::RevokeGrant`].
+/// The arguments of [`super::Operation::RevokeGrant`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeGrant {
     /// The grant to revoke.
     pub grant: GrantId,
-    /// Reported to callers that the revocation affects; free text.
+    /// A free-text reason, which is returned in the refusals that this revocation causes.
     pub reason: Option<Arc<str>>,
 }
 
-/// See [`super::Operation::SweepRevocation`].
+/// The arguments of [`super::Operation::SweepRevocation`], which marks the rows that a predicate
+/// matches as revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SweepRevocation {
     /// The tenant of the revocation.

@@ -9,12 +9,12 @@ use crate::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Position, SessionId, SubjectId, UnixMs,
 };
 
-/// See [`super::Operation::CreateSession`].
+/// The arguments of [`super::Operation::CreateSession`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "CreateSession")]
 pub struct CreateSession {
-    /// Chosen by the caller (`sid`). It can be used again once the session's absolute lifetime and
-    /// [`crate::limits::RETENTION`] have passed.
+    /// The session's id (`sid`), which the caller chooses. The id can be reused once the session's
+    /// absolute lifetime and [`crate::limits::RETENTION`] have passed.
     pub session: SessionId,
     /// The user who signed in.
     pub subject: SubjectId,
@@ -28,8 +28,8 @@ pub struct CreateSession {
     pub lifetime: Option<DurationMs>,
     /// Idle lifetime; the tenant's `idle_default` if `None`.
     pub idle: Option<DurationMs>,
-    /// The position that the caller read when it checked the user's credentials; if `None`, the
-    /// session's own creation.
+    /// The cluster's position at the time when the caller checked the user's credentials. Defaults
+    /// to the position at which the session is created.
     pub authenticated_at: Option<Position>,
     /// How the user authenticated.
     pub proof: Option<Proof>,
@@ -47,7 +47,8 @@ pub struct Proof {
     pub at: Option<UnixMs>,
 }
 
-/// See [`super::Operation::TouchSession`]. A field that is `None` does not change.
+/// The arguments of [`super::Operation::TouchSession`]. A field that is `None` leaves the session's
+/// value unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "TouchSession")]
 pub struct TouchSession {
@@ -59,18 +60,19 @@ pub struct TouchSession {
     pub attributes: Option<Vec<(Arc<str>, Arc<str>)>>,
     /// New payload, which replaces the old one.
     pub payload: Option<Bytes>,
-    /// A client that the user signed in to without getting a refresh token.
+    /// An OAuth client to add to the session, because the user signed in to that client without
+    /// getting a refresh token.
     pub client: Option<ClientId>,
-    /// How the user has now authenticated. Needs no version.
+    /// New details of how the user authenticated. Changing them does not require `version`.
     pub proof: Option<Proof>,
 }
 
-/// See [`super::Operation::EndSession`].
+/// The arguments of [`super::Operation::EndSession`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndSession {
     /// The session to end.
     pub session: SessionId,
-    /// Reported to callers that the revocation affects; free text.
+    /// A free-text reason, which is returned in the refusals that this revocation causes.
     pub reason: Option<Arc<str>>,
 }
 
@@ -87,16 +89,16 @@ pub enum Suspendable {
     Tenant,
 }
 
-/// See [`super::Operation::Suspend`].
+/// The arguments of [`super::Operation::Suspend`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspend {
     /// The root to suspend.
     pub what: Suspendable,
-    /// Reported to callers that the suspension affects; free text.
+    /// A free-text reason, which is returned in the refusals that this suspension causes.
     pub reason: Option<Arc<str>>,
 }
 
-/// See [`super::Operation::Resume`].
+/// The arguments of [`super::Operation::Resume`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resume {
     /// The root to resume.

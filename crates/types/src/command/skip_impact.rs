@@ -10,8 +10,9 @@ impl Operation {
         self.ending() > Ending::Nothing
     }
 
-    /// Returns the target of a revocation as JSON, including personal data. Returns `None` for
-    /// other operations, and for targets that a secret identifies.
+    /// Returns the target of a revocation as JSON, which may contain personal data. Returns `None`
+    /// if the operation is not a revocation, or if it identifies its target by a secret, such as a
+    /// token.
     #[must_use]
     pub fn revocation_target_json(&self) -> Option<String> {
         let json = match self {

@@ -13,16 +13,18 @@ use super::{
 use crate::ids::{FamilyId, Fence, KeyDigest, LockName, Position, RecordKind};
 use crate::limits;
 
-/// See [`Operation::Transact`].
+/// The arguments of [`Operation::Transact`]: conditions, and two branches of which one runs
+/// atomically.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Transact {
-    /// Evaluated in order before any change; at most [`limits::TRANSACTION_COMPARISONS_MAX`]. An
-    /// empty list always holds.
+    /// The conditions, at most [`limits::TRANSACTION_COMPARISONS_MAX`]. They are evaluated in order
+    /// before any operation runs. An empty list counts as true.
     pub compare: Vec<Comparison>,
     /// Operations to perform if all comparisons hold, in order; at most
     /// [`limits::TRANSACTION_OPERATIONS_MAX`].
     pub then: Vec<Part>,
-    /// Operations to perform if a comparison does not hold; the same limit applies.
+    /// Operations to perform if any comparison fails, in order; at most
+    /// [`limits::TRANSACTION_OPERATIONS_MAX`].
     pub otherwise: Vec<Part>,
 }
 
@@ -62,16 +64,16 @@ pub enum Comparison {
         /// The family that must be active.
         family: FamilyId,
     },
-    /// The lock is still held with this fence, by lease time.
+    /// The lock is still held with this fence, and its lease has not expired.
     LockHeld {
         /// The lock's name.
         lock: LockName,
-        /// The grant's fence.
+        /// The fence that the holder received when it acquired the lock.
         fence: Fence,
     },
 }
 
-/// One operation of a transaction. It has no request id and no age of its own.
+/// One operation of a transaction. It shares the transaction's request id and request age.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "Part")]
 pub enum Part {
@@ -87,7 +89,7 @@ pub enum Part {
     SeenOnce(SeenOnce),
     /// See [`Operation::CreateFamily`].
     CreateFamily(Box<CreateFamily>),
-    /// See [`Operation::Rotate`]. At most one for each family.
+    /// See [`Operation::Rotate`]. A branch may rotate each family at most once.
     Rotate(Box<Rotate>),
     /// See [`Operation::Touch`].
     Touch(Touch),
@@ -119,17 +121,18 @@ impl Transact {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// Checks the transaction without reading any row. Nodes run this before they propose it, and
-    /// apply runs it again.
+    /// Validates the transaction without reading any row. A node calls this before it proposes the
+    /// command, and the state machine calls it again.
     ///
     /// # Errors
-    /// [`Violation`]: no operations, too many of them, a family that is rotated twice, or a record
-    /// that is put before the deletion of its index key.
+    /// Returns a [`Violation`] if there are no operations or too many, if a branch rotates a family
+    /// twice, or if a branch writes a record and later deletes by one of that record's index keys.
     pub fn check(&self) -> Result<(), Violation> {
         check_count("compare", self.compare.len(), limits::TRANSACTION_COMPARISONS_MAX)?;
         if self.then.is_empty() && self.otherwise.is_empty() {
             return Err(Violation::new("then", "is empty, like otherwise: name an operation"));
         }
+
         for (name, parts) in [(THEN, &self.then), (OTHERWISE, &self.otherwise)] {
             check_count(name, parts.len(), limits::TRANSACTION_OPERATIONS_MAX)?;
             check_branch(name, parts)?;
@@ -147,6 +150,7 @@ fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
     let mut rotated = BTreeSet::new();
     // Index keys that earlier operations used: `true` for a put, `false` for a deletion.
     let mut used_index_keys: BTreeMap<(&RecordKind, KeyDigest), bool> = BTreeMap::new();
+
     for (part_index, part) in parts.iter().enumerate() {
         match part {
             Part::Rotate(command) => {
@@ -175,11 +179,12 @@ fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
             _ => {}
         }
     }
+
     Ok(())
 }
 
-/// A transaction can rotate a family only once, because the family's ring identifies a rotation by
-/// the request id.
+/// The error message for rotating a family twice in one transaction. This is not allowed because a
+/// family identifies its recent rotations by request id, and both rotations would have the same id.
 pub const ROTATED_TWICE: &str =
     "is of a family that is rotated before in the same transaction: rotate it once";
 
@@ -280,7 +285,7 @@ macro_rules! parts {
 }
 
 impl Operation {
-    /// Returns whether the operation presents a proof with an issue time.
+    /// Returns whether the operation is, or contains, a `SeenOnce` whose `issued_at` is set.
     #[must_use]
     pub fn has_proof_times(&self) -> bool {
         match self {
@@ -292,7 +297,7 @@ impl Operation {
         }
     }
 
-    /// Removes the times of issue from its proofs, as a node of release 0.3.0 does.
+    /// Clears `issued_at` in every `SeenOnce` of the operation, as a node of release 0.3.0 does.
     #[must_use]
     pub fn without_proof_times(mut self) -> Self {
         match &mut self {

@@ -1,8 +1,8 @@
 //! Address ranges (CIDR, RFC 4632 §3.1), as criteria of revocations.
 //!
-//! Addresses are texts from an authorization server. A text that is not an address is in no range.
-//! An IPv4 address in IPv6 notation (`::ffff:10.0.0.1`, RFC 4291 §2.5.5.2) counts as IPv4, and is
-//! in no IPv6 range. A zone (`fe80::1%eth0`, RFC 4007 §11) is ignored.
+//! Addresses arrive as unvalidated strings from an authorization server. A string that is not an IP
+//! address matches no range. An IPv4-mapped IPv6 address (`::ffff:10.0.0.1`, RFC 4291 §2.5.5.2)
+//! matches only IPv4 ranges. A zone (`fe80::1%eth0`, RFC 4007 §11) is ignored.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -32,7 +32,7 @@ pub enum IpRangeError {
         /// The maximum prefix length: 32 for IPv4, 128 for IPv6.
         max: u8,
     },
-    /// The address has bits after its prefix, so the intended range is unclear.
+    /// The address has host bits set, as in `10.1.0.0/8`, so the intended range is unclear.
     #[error("the address has bits after its prefix: write {meant} if you mean the whole range")]
     Ambiguous {
         /// The range that contains the address.
@@ -50,7 +50,7 @@ impl IpRange {
     }
 }
 
-/// Returns the width of an address in bits, and its left-aligned bits.
+/// Returns the address's width (32 or 128), and its bits shifted to the top of a `u128`.
 fn left_aligned_bits(address: IpAddr) -> (u8, u128) {
     match address {
         IpAddr::V4(address) => (32, u128::from(address.to_bits()) << 96),
@@ -77,8 +77,10 @@ impl FromStr for IpRange {
             None => (text, None),
         };
         let parsed: IpAddr = network.parse().map_err(|_| IpRangeError::Address)?;
+
         let max = left_aligned_bits(parsed).0;
         let prefix = match prefix {
+            // `parse` alone would accept a leading `+`.
             Some(digits) if !digits.bytes().all(|digit| digit.is_ascii_digit()) => {
                 return Err(IpRangeError::Prefix { max });
             }
@@ -88,12 +90,15 @@ impl FromStr for IpRange {
         if prefix > max {
             return Err(IpRangeError::Prefix { max });
         }
+
         let network = first_address(parsed, prefix);
         let mut meant = Self { network, prefix };
         if network != parsed {
             return Err(IpRangeError::Ambiguous { meant });
         }
-        // `::ffff:10.0.0.0/104` is `10.0.0.0/8`: as an IPv6 range it would contain no address.
+
+        // Convert an IPv4-mapped range such as `::ffff:10.0.0.0/104` to `10.0.0.0/8`. `contains`
+        // treats mapped addresses as IPv4, so the IPv6 form would never match.
         if network.is_ipv6()
             && prefix >= 96
             && let v4 @ IpAddr::V4(_) = network.to_canonical()
@@ -150,9 +155,11 @@ mod tests {
         {
             assert!(!office.contains(outside), "{outside}");
         }
+
         let v6 = range("2001:db8::/32");
         assert!(v6.contains("2001:db8:ffff::1") && v6.contains("2001:db8::1%eth0"));
         assert!(!v6.contains("2001:db9::1") && !v6.contains("32.1.13.184"));
+
         assert!(range("0.0.0.0/0").contains("255.1.2.3") && !range("0.0.0.0/0").contains("::1"));
         assert!(range("::/0").contains("ff::1") && !range("::/0").contains("::ffff:1.2.3.4"));
         assert!(range("10.1.2.3").contains("10.1.2.3") && !range("10.1.2.3").contains("10.1.2.2"));
@@ -168,10 +175,12 @@ mod tests {
                 "{text}"
             );
         }
+
         for text in ["10.0.0.0/33", "10.0.0.0/", "10.0.0.0/+8", "10.0.0.0/-1", "10.0.0.0/256"] {
             assert_eq!(parse_error(text), IpRangeError::Prefix { max: 32 }, "{text}");
         }
         assert_eq!(parse_error("::/129"), IpRangeError::Prefix { max: 128 });
+
         assert_eq!(
             parse_error("10.1.0.0/8"),
             IpRangeError::Ambiguous { meant: range("10.0.0.0/8") }

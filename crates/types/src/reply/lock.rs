@@ -9,11 +9,12 @@ use crate::reply::Reply;
 /// A lock was granted. Its fence is larger than that of any earlier grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Granted {
-    /// Position of the grant.
+    /// The fencing token: the position at which the lock was granted.
     pub fence: Fence,
-    /// How long the lease lasts, in lease time, from the grant on.
+    /// The duration of the lease, counted from the moment when the lock was granted.
     pub ttl: DurationMs,
-    /// Whether the caller waited for the lock. Then it does not know how much of the lease is left.
+    /// Whether the caller had to wait for the lock. A caller that waited doesn't know when the
+    /// lease began, and therefore how much of it is left.
     pub waited: bool,
 }
 
@@ -31,22 +32,23 @@ pub struct LockView {
 pub struct HeldView {
     /// The holder of the lock.
     pub holder: HolderId,
-    /// The fence of its lease.
+    /// The fencing token of the holder's lease.
     pub fence: Fence,
     /// How long the lease lasts after a renewal.
     pub ttl: DurationMs,
-    /// Lease time until the lease ends without a renewal, as of the last entry.
+    /// The time until the lease expires unless it is renewed, as of the last applied log entry.
     pub remaining: DurationMs,
 }
 
-/// The state of a single flight, for a caller that waits for its result.
+/// The state of a single flight, in which one caller holds a lock and computes a result while other
+/// callers wait for that result.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Flight {
     /// The result is available.
     Landed {
-        /// The fence of the lease under which it was computed.
+        /// The fence of the lease under which the result was computed.
         fence: Fence,
-        /// The result, as the winner sealed it.
+        /// The result, encrypted by the caller that computed it.
         sealed: Bytes,
     },
     /// Another caller is still computing the result.
@@ -66,11 +68,11 @@ impl std::fmt::Debug for Flight {
     }
 }
 
-/// A change for callers that wait. Every node that applies an entry raises its notices, because the
-/// caller may wait on any node.
+/// A notification for callers that wait for a lock. Every node raises it when it applies the log
+/// entry, because a waiter may be connected to any node.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LeaseNotice {
-    /// A wait is over.
+    /// A queued `Acquire` has stopped waiting, and has its final reply.
     Settled {
         /// Identifies the waiter by the position of its [`crate::reply::Done::Queued`] reply.
         place: Position,

@@ -1,20 +1,21 @@
-//! Events in the life of a login, for the history that nodes keep beside the replicated state.
+//! Events for the history of logins, which each node stores outside the replicated state.
 
 use std::sync::Arc;
 
 use crate::ids::{ClientId, DeviceId, DurationMs, FamilyId, Position, SessionId, UnixMs};
 use crate::reply::{Reuse, RevokedBy};
 
-/// An event in the life of a login. Every replica raises the same one.
+/// An event in the history of a login, such as a sign-in or a revocation. All replicas raise the
+/// same events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoginEvent {
     /// Position of the command that raised it.
     pub position: Position,
     /// When it happened.
     pub at: UnixMs,
-    /// The login: the family of its refresh tokens.
+    /// The family that identifies the login.
     pub family: FamilyId,
-    /// The client that called.
+    /// The OAuth client that made the request.
     pub client: ClientId,
     /// The device that the call came from, if known.
     pub device: Option<DeviceId>,
@@ -31,7 +32,7 @@ pub struct LoginEvent {
 /// The type and details of a [`LoginEvent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginEventKind {
-    /// The user signed in. The login ends at this time at the latest.
+    /// The user signed in. Contains the end of the login's absolute lifetime.
     SignedIn(UnixMs),
     /// The login was refreshed after being idle for this long.
     Refreshed(DurationMs),

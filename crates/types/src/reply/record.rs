@@ -13,11 +13,12 @@ pub struct ConsumedRecord {
     pub value: Bytes,
     /// When it was created.
     pub created_at: UnixMs,
-    /// The position that cutoffs are compared with, also for everything created from the record.
+    /// The position at which the login began. Everything created from the record inherits this
+    /// origin, so a matching cutoff at a later position revokes it.
     pub origin: Position,
-    /// Position that the caller read when it checked the user's credentials.
+    /// The cluster's position at the time when the user's credentials were checked.
     pub authenticated_at: Option<Position>,
-    /// When it would have expired.
+    /// When the record would have expired if it had not been consumed.
     pub expires_at: Option<UnixMs>,
 }
 
@@ -31,34 +32,37 @@ pub struct RecordView {
     pub key: KeyDigest,
     /// The record's value. Empty once the record is consumed, unless the consumer kept the value.
     pub value: Bytes,
-    /// The record's version, for the next change.
+    /// The current version. Pass it with an update to detect concurrent changes.
     pub version: u64,
-    /// Position of its creation.
+    /// The position at which the record was created.
     pub created: Position,
-    /// Time of its creation.
+    /// When the record was created.
     pub created_at: UnixMs,
-    /// The position that cutoffs are compared with.
+    /// The position at which the record's login began. A matching cutoff at a later position
+    /// revokes the record.
     pub origin: Position,
     /// When the record expires; `None` if it never does.
     pub expires_at: Option<UnixMs>,
-    /// Whether it has expired. Only returned for kinds that keep expired records.
+    /// Whether the record has expired. Reads return an expired record only if its kind is
+    /// configured to keep expired records.
     pub expired: bool,
-    /// When it was consumed.
+    /// When the record was consumed; `None` if it has not been consumed.
     pub consumed_at: Option<UnixMs>,
-    /// Its index keys, ascending.
+    /// The record's index keys, in ascending order.
     pub index: Vec<KeyDigest>,
-    /// The roots that it depends on.
+    /// The subject, client and other roots whose revocation also revokes the record.
     pub roots: RecordRoots,
     /// The family that the record belongs to, or that was created from the record.
     pub family: Option<FamilyId>,
-    /// Its idle lifetime.
+    /// How long the record may stay unused before it expires.
     pub idle: Option<DurationMs>,
-    /// Whether a read restarts the idle lifetime.
+    /// Whether the node that serves this read must extend the record's expiry time, to restart its
+    /// idle lifetime. The flag is not sent to clients.
     #[serde(skip)]
     pub to_renew: bool,
 }
 
-/// A page of records with one index key.
+/// One page of the records that share an index key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RecordPage {
     /// Records in the order of their keys.
@@ -67,7 +71,7 @@ pub struct RecordPage {
     pub next: Option<KeyDigest>,
 }
 
-/// Why a code could not be used to create a family.
+/// Why an authorization code could not be used to create a family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CodeRefusal {
     /// The code does not exist, or one of its roots is revoked.
@@ -78,7 +82,7 @@ pub enum CodeRefusal {
     Already {
         /// When it was consumed.
         at: UnixMs,
-        /// The family that was created from it.
+        /// The family that was created from the code, if any.
         family: Option<FamilyId>,
     },
     /// The code has expired.

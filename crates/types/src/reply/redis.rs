@@ -11,14 +11,16 @@ use crate::command::{ChannelMessage, RedisError};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "KeysRan")]
 pub struct KeysRan {
-    /// One reply for each executed step. Execution stops early when the replies reach their size
-    /// limit. `None` if a guard failed and nothing was executed.
+    /// One reply for each executed Redis command. Execution stops early when the replies reach
+    /// their size limit. `None` if a precondition (guard) of the batch failed, so that nothing was
+    /// executed.
     pub answers: Option<Vec<RedisAnswer>>,
     /// The number of written values that may be sessions but could not be parsed.
     pub unreadable: u32,
-    /// How many writes were dropped, because they continued a session that has ended.
+    /// The number of writes that were dropped because they would have restored an ended session.
     pub late: u32,
-    /// Why none of the steps of a `whole` command was run. `answers` is empty then.
+    /// The error for which an all-or-nothing (`whole`) batch was refused. If it is set, no command
+    /// was executed, and `answers` is empty.
     pub refused: Option<RedisError>,
 }
 
@@ -33,7 +35,8 @@ pub enum KeyNotice {
     Expired(Bytes),
 }
 
-/// The reply to one command, which a node encodes for its client's version of the protocol.
+/// The reply to one Redis command. The node encodes it as RESP 2 or RESP 3, depending on the
+/// client.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RedisAnswer {
     /// `OK`.

@@ -1,4 +1,4 @@
-//! Replies about revocations of everything that matches.
+//! Replies about cutoffs and predicates, which revoke many logins at once.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use crate::ids::{Position, UnixMs};
 /// revocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedWhere {
-    /// Whether it is a predicate, which is in force at once, while a sweep still has to mark what
-    /// it matches. Otherwise it is a cutoff.
+    /// `true` for a predicate, and `false` for a cutoff. A predicate takes effect immediately too,
+    /// but a background sweep still has to mark the matching rows.
     pub predicate: bool,
-    /// The exceptions that were still active, and are spared.
+    /// The families and sessions that were spared: the requested exceptions that were still active.
     pub kept: Except,
 }
 
@@ -29,20 +29,20 @@ pub struct RevocationView {
     pub matching: Criteria,
     /// The families and sessions that the revocation spares.
     pub kept: Except,
-    /// The reason that was given. For a cutoff, only available until the next cutoff with the same
-    /// keys.
+    /// The free-text reason of the revocation. A cutoff loses its reason when a later cutoff with
+    /// the same criteria replaces it.
     pub reason: Option<Arc<str>>,
-    /// The progress of its sweep; `None` for a cutoff, which needs none.
+    /// The progress of a predicate's sweep; `None` for a cutoff, which needs no sweep.
     pub sweep: Option<SweepProgress>,
 }
 
 /// The progress of a predicate's sweep. The revocation is in force regardless of this progress.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SweepProgress {
-    /// Rows that were visited.
+    /// The number of rows that the sweep has visited.
     pub looked: u64,
-    /// The approximate number of rows to visit when the revocation was made; 0 if an index finds
-    /// them and they were not counted.
+    /// The total number of rows to visit, as estimated at the time of the revocation. It is 0 if
+    /// the sweep uses an index and the rows were not counted.
     pub rows_estimate: u64,
     /// Families that were marked as revoked.
     pub families: u64,
@@ -52,8 +52,8 @@ pub struct SweepProgress {
     pub done_at: Option<UnixMs>,
 }
 
-/// The number of items that a revocation matches, or would match. Excludes items that end only
-/// because their session or family ends.
+/// The number of items that a revocation matches, or would match in a dry run. Items that are
+/// revoked only indirectly, through their session or family, are not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MatchCount {
     /// The number of families.

@@ -1,4 +1,4 @@
-//! Replies about new tokens: after a creation, after a rotation, and for siblings.
+//! Replies that issue a token: for a new family, for a rotation, and for a repeated refresh.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,9 +8,9 @@ use crate::ids::{FamilyId, Generation, Kid, SecretDigest, UnixMs};
 /// A new family.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FamilyCreated {
-    /// Its first token, with generation 0, in the same form as after a rotation.
+    /// The family's first token, which has generation 0.
     pub first: Rotated,
-    /// Families that its cap evicted to make room, oldest first.
+    /// The families that were revoked to keep the subject within its cap, oldest first.
     pub evicted: Vec<FamilyId>,
     /// Whether the tenant has more family rows than its soft quota.
     pub over_soft_quota: bool,
@@ -27,7 +27,7 @@ pub struct Rotated {
     pub kid: Option<Kid>,
     /// When the family's absolute lifetime ends.
     pub expires_at: UnixMs,
-    /// When it expires if it isn't rotated before.
+    /// When the family expires unless it is rotated first.
     pub idle_expires_at: UnixMs,
 }
 
@@ -36,27 +36,28 @@ pub struct Rotated {
 pub struct Replayed {
     /// The original reply.
     pub rotated: Rotated,
-    /// Digest of the successor's secret, which the mac covers.
+    /// The digest of the successor's secret, which is an input of the token's MAC.
     pub successor: SecretDigest,
     /// The successor, sealed for the holder of the presented token.
     pub seal: Bytes,
-    /// The origin of this presentation, compared with the family's device and address.
+    /// Whether this request came from the family's device and IP address.
     #[serde(rename = "whence")] // the name in dumps of rows
     pub origin_match: OriginMatch,
 }
 
-/// The caller's successor, accepted as an alias of an earlier rotation's successor.
+/// The reply to a refresh whose token was already rotated, but whose successor was accepted too, as
+/// an alias of the first successor.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Adopted {
     /// The reply to the earlier rotation. The caller's own token has the same generation.
     pub rotated: Rotated,
-    /// The origin of this presentation, compared with the family's device and address.
+    /// Whether this request came from the family's device and IP address.
     #[serde(rename = "whence")] // the name in dumps of rows
     pub origin_match: OriginMatch,
 }
 
-/// Whether a presentation came from the family's device and address. `None` if either side is
-/// unknown.
+/// Whether a refresh came from the device and IP address that are stored for its family. A field is
+/// `None` if the request or the family lacks the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct OriginMatch {
     /// Whether the request came from the family's device.

@@ -14,16 +14,16 @@ use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, UnixMs};
 pub struct SessionCreated {
     /// When the session's absolute lifetime ends.
     pub expires_at: UnixMs,
-    /// When it expires if it isn't touched before.
+    /// When the session expires unless it is touched first.
     pub idle_expires_at: UnixMs,
 }
 
-/// A session that was used.
+/// The reply to `TouchSession`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SessionTouched {
-    /// Version for the next change.
+    /// The session's current version, which the next change must pass.
     pub version: u64,
-    /// When it expires if it isn't touched before.
+    /// When the session expires unless it is touched again first.
     pub idle_expires_at: UnixMs,
 }
 
@@ -32,11 +32,11 @@ pub struct SessionTouched {
 pub struct SessionEnded {
     /// Whether the session had already ended, so that nothing changed.
     pub already: bool,
-    /// Clients to notify (OpenID Connect Back-Channel Logout): those of the families that were
-    /// bound to the session. Sorted by the length of their names, then by bytes; at most
-    /// [`crate::limits::NOTIFIED_CLIENTS_MAX`].
+    /// The OAuth clients that had families bound to the session, and need an OpenID Connect
+    /// Back-Channel Logout. At most [`crate::limits::NOTIFIED_CLIENTS_MAX`] are listed, sorted by
+    /// name length and then bytewise.
     pub clients: Vec<ClientId>,
-    /// Whether there are more clients. List them, starting after the last one here.
+    /// Whether `clients` is truncated. `ListSessionClients` returns the remaining clients.
     pub more: bool,
 }
 
@@ -53,22 +53,23 @@ pub struct SessionView {
     pub attributes: Vec<(Arc<str>, Arc<str>)>,
     /// The caller's data, which the store does not interpret. Listings omit it.
     pub payload: Bytes,
-    /// Version for `TouchSession`.
+    /// The current version. Pass it to `TouchSession` to change attributes or payload.
     pub version: u64,
-    /// The number of distinct clients: of bound families, or added by `TouchSession`.
+    /// The number of distinct OAuth clients that had a family bound to the session, or that
+    /// `TouchSession` added.
     pub clients: u32,
-    /// Position of its creation.
+    /// The position at which the session was created.
     pub created: Position,
-    /// Time of its creation.
+    /// When the session was created.
     pub created_at: UnixMs,
-    /// Position at which the user's credentials were checked. Cutoffs and `RequireReauthentication`
-    /// are compared with it.
+    /// The position at which the user's credentials were checked. A matching cutoff or
+    /// `RequireReauthentication` at a later position revokes the session.
     pub authenticated_at: Position,
     /// Time of the last touch, or of creation.
     pub touched_at: UnixMs,
-    /// When its absolute lifetime ends.
+    /// When the session's absolute lifetime ends.
     pub expires_at: UnixMs,
-    /// When it expires if it isn't touched before.
+    /// When the session expires unless it is touched first.
     pub idle_expires_at: UnixMs,
     /// Why the session is not active; `None` if it is active.
     pub dead: Option<Refusal>,

@@ -7,10 +7,10 @@ use super::Reply;
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Transacted {
-    /// Index of the first comparison that did not hold, so that `otherwise` had to run. `None` if
-    /// all of them held.
+    /// The index of the first comparison that failed, in which case the `otherwise` branch ran.
+    /// `None` if all comparisons held.
     pub unmet: Option<u32>,
-    /// The result of its operations.
+    /// The result of the branch that ran.
     pub ran: TransactionRun,
 }
 
@@ -19,12 +19,13 @@ pub struct Transacted {
 pub enum TransactionRun {
     /// All operations took effect. Contains their replies, in order.
     Through(Vec<Reply>),
-    /// An operation was refused, and none took effect. Only the refusal's side effects remain: the
-    /// revocation of a family after a reuse, a counted miss, or an event.
+    /// One operation was refused, so no operation took effect. The refusal's side effects still
+    /// apply: a reuse revokes its family, a failed lookup counts towards the rate limit, and events
+    /// are raised.
     Stopped {
         /// Index of the refused operation in its branch.
         operation: u32,
-        /// Its reply: a refusal, or [`super::Done::Superseded`].
+        /// The reply to the refused operation: a refusal, or [`super::Done::Superseded`].
         answer: Box<Reply>,
     },
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 #[must_use]
 pub fn rounded_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
+    // Switch to a larger unit at 2 minutes, 2 hours and 2 days.
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7_200 => format!("{} min", seconds / 60),

@@ -2,8 +2,8 @@
 
 use std::error::Error;
 
-/// Returns the error and its causes in one line. A cause is omitted if the text before it already
-/// ends with it.
+/// Formats an error and its causes as one line, separated by colons. Skips a cause whose message
+/// the preceding error already ends with.
 pub fn error_chain(error: &dyn Error) -> String {
     let mut message = error.to_string();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {

@@ -1,13 +1,13 @@
 //! Converts bytes to hexadecimal text, two digits for each byte, and back.
 
-/// Encodes bytes in lower case.
+/// Encodes bytes as lower-case hexadecimal.
 #[must_use]
 pub fn encode(bytes: &[u8]) -> String {
     let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
     bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
-/// Decodes lower or upper case; `None` if `text` is not hexadecimal.
+/// Decodes hexadecimal text in either case. Returns `None` if `text` is invalid.
 #[must_use]
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16);

@@ -1,9 +1,10 @@
-//! The message authentication code (mac) of native tokens. With it, the store recognizes its own
-//! tokens for ever, in constant space.
+//! The message authentication code (MAC) of native tokens. It lets the store recognize every token
+//! that it has ever issued, without storing the tokens.
 //!
-//! It is an HMAC-SHA256 (RFC 2104) with the tenant's key over tenant, family, generation and the
-//! digest of the token's secret, cut to 16 bytes. Nodes compute it before they propose a command
-//! and after it was applied. The state machine never does.
+//! The MAC is an HMAC-SHA256 (RFC 2104) under the tenant's key, truncated to 16 bytes. It covers
+//! the tenant, family, generation and the digest of the token's secret. A node verifies a presented
+//! MAC before it proposes a command, and computes the new token's MAC after the command is applied.
+//! The state machine never computes MACs.
 
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
@@ -35,7 +36,7 @@ fn token_mac(
 ) -> Mac {
     let tenant = tenant.as_str().as_bytes();
     let generation = generation.0.to_be_bytes();
-    // Identifiers have at most 256 bytes, so the length fits.
+    // Identifiers have at most 256 bytes, so the length fits into a `u16`.
     let len = (tenant.len() as u16).to_be_bytes();
     Mac(first_bytes(&finish(key, &[DOMAIN, &len, tenant, &family.0, &generation, &digest.0])))
 }
@@ -55,12 +56,14 @@ fn finish(mut hmac: Hmac<Sha256>, parts: &[&[u8]]) -> [u8; 32] {
     hmac.finalize().into_bytes().into()
 }
 
-/// A tenant's keys, for nodes that verify and create macs. They can't be printed.
+/// A tenant's MAC keys, with which a node verifies and issues native tokens. `Debug` does not
+/// reveal the keys.
 #[derive(Debug, Clone)]
 pub struct TenantKeys {
     tenant: TenantId,
     current: Kid,
-    /// The initialized HMAC state of each key. Caching it saves 4 of 10 hashed blocks.
+    /// The initialized HMAC state of each key. Reusing the state avoids hashing the key for every
+    /// MAC, which saves 4 of 10 SHA-256 blocks.
     keys: Vec<(Kid, Hmac<Sha256>)>,
 }
 
@@ -78,8 +81,9 @@ impl TenantKeys {
         self.current
     }
 
-    /// Returns the secret from which a node derives the families that it creates for callers. Uses
-    /// the oldest key, because a retry may arrive after a key rotation.
+    /// Returns the secret from which a node derives a new family when it generates the token for
+    /// the caller. The secret is based on the oldest key, so that a retry derives the same family
+    /// even after a key rotation.
     #[must_use]
     pub fn pepper(&self) -> Option<[u8; 32]> {
         let (_, key) = self.keys.first()?;

@@ -1,4 +1,5 @@
-//! `Await`: returns the result of a single flight, and may wait for it.
+//! `Await`: returns the result that a lock's holder publishes (single flight), and optionally waits
+//! until the result is available.
 
 use jeton_types::ids::{DurationMs, Fence, TenantId};
 use jeton_types::limits;
@@ -37,6 +38,7 @@ pub(crate) fn decode_request(request: v1::AwaitRequest) -> Result<Query, Violati
         let problem = format!("is {} ms: give 0 to {} ms", wait.0, max.0);
         return Err(Violation::new("wait_ms", problem));
     }
+
     let lock = read("lock", request.lock)?;
     let after = Fence(request.after_fence);
     Ok(Query::Flight(FlightQuery { lock, after, wait }))

@@ -1,5 +1,6 @@
-//! `Withdraw`: withdraws an `Acquire` by its request id. Only nodes can name the place in the queue
-//! to give up. A client always withdraws the whole request.
+//! `Withdraw`: cancels an `Acquire`, identified by its request id. A client always cancels the
+//! whole request. The command's `asked` field, which selects a specific queue entry, is set only by
+//! nodes.
 
 use jeton_types::command::Withdraw;
 use jeton_types::reply::Done;

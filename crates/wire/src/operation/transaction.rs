@@ -1,5 +1,5 @@
-//! Transactions. Their operations are the requests of the other services, without tenant and
-//! request id. Their results are the responses of those services.
+//! Encodes and decodes transactions. Each operation in a transaction uses the same request and
+//! response messages as a standalone call, but leaves the tenant and the request id unset.
 
 pub mod part;
 pub mod transact;

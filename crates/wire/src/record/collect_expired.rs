@@ -14,7 +14,7 @@ use crate::field::{Wire as _, message};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
-/// The result of a collection.
+/// The result of `CollectExpired`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Collected {
     /// Number of deleted records.
@@ -50,6 +50,7 @@ pub(crate) fn decode_request(mut r: v1::CollectExpiredRequest) -> Result<Write, 
         }
         _ => {}
     }
+
     Ok(Write::new(Operation::CollectExpired(CollectExpired::from_wire(r)?), None))
 }
 

@@ -45,13 +45,14 @@ pub(crate) fn decode_request(r: v1::FindRecordsRequest) -> Result<Query, Violati
             Violation::new("page_token", "is invalid: send the last page's next_page_token")
         })?),
     };
+
     let kind = read("kind", r.kind)?;
     let index = read("index_key", r.index_key)?;
     let include_suspended = r.include_suspended;
     Ok(Query::Records(RecordPageQuery { kind, index, after, records_max, include_suspended }))
 }
 
-/// Returns the token of the page after `after`.
+/// Returns the page token that resumes a listing after the record with this key.
 #[must_use]
 pub fn encode_page_token(after: &KeyDigest) -> String {
     hex::encode(&after.0)

@@ -29,6 +29,7 @@ pub fn encode_request(
         RecordName::Key(key) => (key.to_wire(), Bytes::new()),
         RecordName::Index(key) => (Bytes::new(), key.to_wire()),
     };
+
     v1::GetRecordRequest {
         tenant: tenant.to_wire(),
         kind: kind.to_wire(),
@@ -45,10 +46,11 @@ pub(crate) fn decode_request(r: v1::GetRecordRequest) -> Result<Query, Violation
         (_, true) => RecordName::Key(read("key", r.key)?),
         (true, false) => RecordName::Index(read("index_key", r.index_key)?),
         (false, false) => {
-            let problem = "is set beside key: send one of them";
+            let problem = "is set together with key: send one of them";
             return Err(Violation::new("index_key", problem));
         }
     };
+
     Ok(Query::Record { kind, by, include_suspended: r.include_suspended })
 }
 

@@ -1,4 +1,5 @@
-//! `LookUpRecord`: returns a record. It is a mutation because it counts misses.
+//! `LookUpRecord`: returns a record. Unlike `GetRecord`, it is a write, because it counts failed
+//! lookups for a rate limit.
 
 use jeton_types::command::{LookUpRecord, RecordName};
 use jeton_types::reply::{Done, RecordView};
@@ -21,6 +22,7 @@ impl Wire<Option<By>> for RecordName {
     }
 
     fn from_wire(pb: Option<By>) -> Result<Self, Violation> {
+        // The leading `/` keeps the name of the `oneof` out of the field path: see `prefix_path`.
         match pb {
             Some(By::Key(key)) => read("/key", key).map(Self::Key),
             Some(By::IndexKey(key)) => read("/index_key", key).map(Self::Index),

@@ -1,4 +1,4 @@
-//! `SeenOnce`: checks whether a proof is presented for the first time.
+//! `SeenOnce`: detects the replay of a single-use proof, such as a DPoP proof.
 
 use jeton_types::command::SeenOnce;
 use jeton_types::reply::Done;

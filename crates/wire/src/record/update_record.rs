@@ -1,4 +1,4 @@
-//! `UpdateRecord`: changes the named parts of a record. Everything else stays as it is.
+//! `UpdateRecord`: changes only those fields of a record that are set in the request.
 
 use jeton_types::command::UpdateRecord;
 use jeton_types::ids::KeyDigest;

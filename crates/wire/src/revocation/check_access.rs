@@ -1,4 +1,5 @@
-//! `CheckAccess`: checks by their claims whether access tokens may be used.
+//! `CheckAccess`: takes the claims of access tokens, and checks whether each token may still be
+//! used.
 
 use jeton_types::access::{Access, AccessClaims, Basis, Denied};
 use jeton_types::ids::{Position, TenantId, UnixMs};
@@ -57,6 +58,7 @@ pub(crate) fn decode_request(r: v1::CheckAccessRequest) -> Result<Query, Violati
         let max = limits::ACCESS_CHECKS_MAX;
         return Err(Violation::new("tokens", format!("has {len} entries: send 1 to {max}")));
     }
+
     let tokens = r.tokens.into_iter().enumerate().map(|(index, token)| decode_claims(index, token));
     tokens.collect::<Result<_, _>>().map(Query::Access)
 }
@@ -112,6 +114,7 @@ fn decode_access(pb: v1::Access) -> Result<Access, Violation> {
         }
         Verdict::Denied(denied) => denied,
     };
+
     let basis = read("answers.denied.basis", denied.basis)?;
     let revoked = check::required("answers.denied.revoked", denied.revoked)?;
     Ok(Access::Denied(Denied {

@@ -38,8 +38,10 @@ pub fn encode_request(header: Header<'_>, revoke: &RevokeWhere) -> v1::RevokeWhe
     }
 }
 
-/// Encodes what a revocation selects. A logout of all users never sets `whole_tenant`, so that a
-/// node which doesn't know `all_users` refuses it.
+/// Encodes the criteria and exceptions of a revocation.
+///
+/// If `all_users` is set, `whole_tenant` stays unset. An older node ignores `all_users`, and would
+/// otherwise revoke the whole tenant. Without `whole_tenant`, it rejects the request.
 fn encode_selection(revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
     let (except_family_ids, except_sessions) = encode_except(&revoke.except);
     v1::RevokeWhereRequest {
@@ -71,11 +73,14 @@ pub fn encode_dry_run(tenant: &TenantId, revoke: &RevokeWhere) -> v1::RevokeWher
 
 pub(crate) fn decode_request(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violation> {
     let tenant = check::tenant(&r.tenant)?;
+    // A dry run is a read, so it has no request id.
     let request = if r.dry_run { None } else { Some(name(r.request.clone())?) };
     let reason = read("reason", r.reason.clone())?;
     let except = decode_except(&r.except_family_ids, &r.except_sessions, "except_family_ids")?;
     let whole_tenant = r.whole_tenant;
     let all_users = r.all_users;
+
+    // Revoking a grant is a separate command, which allows no other criteria or options.
     let grant: Option<GrantId> = read("grant", r.grant.clone())?;
     if let Some(grant) = grant {
         let grant_only = v1::RevokeWhereRequest {
@@ -96,6 +101,8 @@ pub(crate) fn decode_request(r: v1::RevokeWhereRequest) -> Result<CheckedRequest
             }
         };
     }
+
+    // The request must have exactly one of these: criteria, `whole_tenant` or `all_users`.
     let matching = Criteria::from_wire(r)?;
     match (matching.names_any(), whole_tenant) {
         (true, _) | (_, true) if all_users => {
@@ -112,11 +119,12 @@ pub(crate) fn decode_request(r: v1::RevokeWhereRequest) -> Result<CheckedRequest
         (true, true) => {
             return Err(Violation::new(
                 "whole_tenant",
-                "is true although something is named that must match: leave one of them out",
+                "is true although the request has criteria: leave one of them out",
             ));
         }
         _ => {}
     }
+
     let revoke = Box::new(RevokeWhere { matching, except, reason, all_users });
     Ok(match request {
         Some(request) => {
@@ -124,6 +132,7 @@ pub(crate) fn decode_request(r: v1::RevokeWhereRequest) -> Result<CheckedRequest
             CheckedRequest::Write(Write::new(revoke, None).with_header(tenant, request))
         }
         None => {
+            // `operation::decode` checks the limits only for writes, so check the dry run here.
             revoke.matching.check()?;
             revoke.except.check()?;
             let query = Query::Matching(revoke);
@@ -137,6 +146,7 @@ pub(crate) fn encode_response(
     _: Option<&Mac>,
 ) -> Result<v1::RevokeWhereResponse, Failure> {
     let Done::RevokedWhere(revoked) = done else { return Err(reply_mismatch()) };
+    // The position 0 is a placeholder, which `operation::reply` overwrites.
     Ok(encode_counted_response(0, &revoked, None))
 }
 

@@ -30,6 +30,8 @@ pub(crate) fn decode_request(r: v1::TrackAccessTokenRequest) -> Result<Write, Vi
         let problem = "is empty: send the client that the jti was issued to, or the token's family";
         return Err(Violation::new("claims.client", problem));
     }
+
+    // A token without any identifying claim could never be matched by a revocation.
     let names = claims.as_claims();
     let ids = [names.jti, names.subject, names.client, names.device, names.session];
     if ids.iter().all(Option::is_none) && names.family.is_none() {
@@ -37,6 +39,7 @@ pub(crate) fn decode_request(r: v1::TrackAccessTokenRequest) -> Result<Write, Vi
                        its family";
         return Err(Violation::new("claims", problem));
     }
+
     let expires_at = read("expires_at_unix_ms", r.expires_at_unix_ms)?;
     let track = Operation::TrackAccessToken(Box::new(TrackAccessToken { claims, expires_at }));
     Ok(Write::new(track, None))

@@ -14,7 +14,7 @@ use super::BytesCodec;
 pub use super::ResponseFuture;
 use crate::codec::{WireCodec, decode_message};
 
-/// The connection for calls: a channel, or the services of this process.
+/// A transport for gRPC calls: a network channel, or an in-process service.
 pub trait Connection:
     GrpcService<
         Body,

@@ -20,10 +20,10 @@ use crate::codec::{WireCodec, decode_message};
 /// The future that resolves to a call's HTTP response.
 type HttpResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
-/// Handles an encoded message of one method.
+/// The handler of a unary gRPC method, which takes and returns encoded messages.
 pub type Method = Box<dyn FnOnce(Request<Bytes>) -> ResponseFuture<Bytes> + Send>;
 
-/// The limits of a service.
+/// The request size limit of a gRPC service, with methods that serve calls under that limit.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Limits {
     /// Size of the largest request; 4 MiB if it is `None`.
@@ -126,7 +126,7 @@ where
     }
 
     fn call(&mut self, request: Request<Q>) -> A {
-        let method = self.0.take().expect("a call has one request");
+        let method = self.0.take().expect("tonic calls the handler only once");
         method(request)
     }
 }

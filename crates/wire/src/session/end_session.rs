@@ -17,9 +17,9 @@ use crate::response::response_decoder;
 /// The result of ending a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionEnded {
-    /// Whether this call ended the session, it had ended before, or it is unknown.
+    /// The outcome: the session was ended by this call, had already ended, or is unknown.
     pub revocation: Revocation,
-    /// Clients to notify.
+    /// The OAuth clients that should be notified of the logout.
     pub clients: Vec<ClientId>,
     /// The page token for the remaining clients; `None` if there are no more.
     pub next: Option<String>,
@@ -34,6 +34,7 @@ pub(crate) fn encode_response(
     let ended = match done {
         Done::SessionEnded(session) => {
             let result = if session.already { Revocation::Already } else { Revocation::Revoked };
+            // If the list of clients is truncated, add a page token for `ListSessionClients`.
             let last = session.clients.last().filter(|_| session.more);
             let next_page_token =
                 last.map(|client| encode_page_token(client.as_str())).unwrap_or_default();
@@ -45,6 +46,7 @@ pub(crate) fn encode_response(
         }
         _ => return Err(reply_mismatch()),
     };
+
     Ok(v1::EndSessionResponse { outcome: Some(Outcome::Ended(ended)), ..Default::default() })
 }
 

@@ -18,7 +18,7 @@ read_request!(GetSessionRequest { session: &SessionId } => Query::Session);
 /// Builds the response.
 ///
 /// # Errors
-/// [`Failure`] if the session ended for a reason that can't be encoded as data.
+/// Returns a [`Failure`] if the session's `dead` field holds a refusal that maps to a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     session: SessionView,

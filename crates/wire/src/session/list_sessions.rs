@@ -46,7 +46,7 @@ pub(crate) fn decode_request(r: v1::ListSessionsRequest) -> Result<Query, Violat
 /// Builds the response.
 ///
 /// # Errors
-/// [`Failure`] if a session ended for a reason that can't be encoded as data.
+/// Returns a [`Failure`] if a session's `dead` field holds a refusal that maps to a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     page: Rows<SessionView, SessionId>,

@@ -19,17 +19,19 @@ use crate::response::response_decoder;
 pub struct CreatedFamily {
     /// The family's first token.
     pub token: IssuedTokenParts,
-    /// Families that the cap revoked to make room, oldest first.
+    /// The families that were revoked to keep the subject within its cap, oldest first.
     pub evicted: Vec<FamilyId>,
-    /// Whether the tenant has more rows of families than its soft quota.
+    /// Whether the number of stored families exceeds the tenant's soft quota.
     pub over_soft_quota: bool,
 }
 
 request!(CreateFamily = CreateFamilyRequest, checked by check_request);
 
-/// Rejects a request that still has `mint` set: the node mints before decoding, except in
-/// transactions, where it can't. Also rejects the all-zero id, which the Go client treats as no
-/// family.
+/// Rejects a request with `mint` set, or with an all-zero family id.
+///
+/// `mint` asks the node to generate the token. The node does so and clears the flag before
+/// decoding, so the flag only remains inside a transaction, where minting is unsupported. The
+/// all-zero id is reserved because the Go client uses it for "no family".
 fn check_request(r: &v1::CreateFamilyRequest) -> Result<(), Violation> {
     if r.mint {
         let problem = "is not allowed in a transaction: create the family in a call of its own";

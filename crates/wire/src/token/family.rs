@@ -44,6 +44,7 @@ choice!(
     |_| "is missing or unknown: name one"
 );
 
+// `dead` is converted separately below, because encoding a refusal can fail.
 message!(FamilyView = Family {
     family: family_id,
     subject: subject,
@@ -73,7 +74,7 @@ message!(FamilyView = Family {
 /// Encodes a family.
 ///
 /// # Errors
-/// [`Failure`] if the family ended for a reason that can't be encoded as data.
+/// Returns a [`Failure`] if the family's `dead` field holds a refusal that maps to a gRPC error.
 pub fn encode(view: FamilyView) -> Result<v1::Family, Failure> {
     let family = view.to_wire();
     Ok(v1::Family { dead: view.dead.map(refusal::encode).transpose()?, ..family })
@@ -85,9 +86,12 @@ pub fn encode(view: FamilyView) -> Result<v1::Family, Failure> {
 /// [`Violation`] if the message violates the protocol.
 pub fn decode(mut pb: v1::Family) -> Result<FamilyView, Violation> {
     let dead = pb.dead.take().map(refusal::decode).transpose()?;
+
+    // Take the stored texts out first, so that they are not validated like those of a request.
     let ip = take(&mut pb.ip);
     let attributes = take(&mut pb.attributes);
     let ip = stored_text(ip);
     let attributes = stored_attributes(attributes);
+
     Ok(FamilyView { dead, ip, attributes, ..FamilyView::from_wire(pb)? })
 }

@@ -1,4 +1,4 @@
-//! The criteria for families in a listing or a count.
+//! Converts the filter of `ListFamilies` and `CountFamilies`.
 
 use jeton_types::command;
 use jeton_types::read::FamilyQuery;
@@ -27,6 +27,7 @@ impl Wire<Option<v1::FamilyFilter>> for FamilyQuery {
     fn from_wire(filter: Option<v1::FamilyFilter>) -> Result<Self, Violation> {
         let query: Self = Wire::from_wire(check::required("", filter)?)?;
         command::attributes("attributes", &query.attributes)?;
+
         let has_root = query.subject.is_some() || query.client.is_some() || query.device.is_some();
         if !has_root && query.session.is_none() && query.grant.is_none() {
             let problem = "names no root: name a subject, client, device, session or grant";

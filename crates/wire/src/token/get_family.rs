@@ -49,7 +49,7 @@ pub(crate) fn decode_request(r: v1::GetFamilyRequest) -> Result<Query, Violation
     match r.token {
         None => read("family_id", r.family_id).map(Query::Family),
         Some(_) if !r.family_id.is_empty() => {
-            let problem = "is set beside a token: send one of them";
+            let problem = "is set together with a token: send one of them";
             Err(Violation::new("family_id", problem))
         }
         token => presented(token).map(|(token, mac)| Query::FamilyByToken { token, mac }),
@@ -59,7 +59,7 @@ pub(crate) fn decode_request(r: v1::GetFamilyRequest) -> Result<Query, Violation
 /// Builds the response.
 ///
 /// # Errors
-/// [`Failure`] if the family ended for a reason that can't be encoded as data.
+/// Returns a [`Failure`] if the family's `dead` field holds a refusal that maps to a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     family: FamilyView,

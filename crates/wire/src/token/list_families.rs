@@ -1,7 +1,7 @@
 //! `ListFamilies`, and the page tokens of its listings.
 //!
-//! A page token contains the last family that was examined, and the listing that it belongs to. It
-//! is not secret and grants nothing: a caller that may list families may begin anywhere.
+//! A page token contains a digest of the query, and a cursor at the last scanned family. It needs
+//! no protection, because a caller that is allowed to list families may start at any point.
 
 use std::sync::Arc;
 
@@ -41,6 +41,7 @@ pub(crate) fn decode_request(r: v1::ListFamiliesRequest) -> Result<Query, Violat
     let tenant = check::tenant(&r.tenant)?;
     let query: FamilyQuery = read("filter", r.filter)?;
     let families_max = page_size(r.page_size)?;
+
     let after = match r.page_token.as_str() {
         "" => None,
         text => Some(parse_page_token(text, &tenant, &query).ok_or_else(|| {
@@ -52,7 +53,7 @@ pub(crate) fn decode_request(r: v1::ListFamiliesRequest) -> Result<Query, Violat
     Ok(Query::Families(FamilyPageQuery { query, after, families_max }))
 }
 
-/// Returns the token of the page after `after`.
+/// Returns the page token that resumes the listing of `query` at the cursor `after`.
 #[must_use]
 pub fn encode_page_token(tenant: &TenantId, query: &FamilyQuery, after: FamilyCursor) -> String {
     let query_digest = query.digest(tenant);
@@ -61,22 +62,26 @@ pub fn encode_page_token(tenant: &TenantId, query: &FamilyQuery, after: FamilyCu
 }
 
 fn parse_page_token(text: &str, tenant: &TenantId, query: &FamilyQuery) -> Option<FamilyCursor> {
+    // The token has 80 hex digits: query digest (32), creation position (16) and family id (32).
     let is_lower_hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
     if text.len() != 80 || !text.bytes().all(is_lower_hex) {
         return None;
     }
+
     let query_digest = u128::from_str_radix(&text[..32], 16).ok()?;
     let created = u64::from_str_radix(&text[32..48], 16).ok()?;
     let family = u128::from_str_radix(&text[48..], 16).ok()?;
     let cursor =
         FamilyCursor { created: Position(created), family: FamilyId(family.to_be_bytes()) };
+
+    // A page token is only valid for the tenant and query that produced it.
     (query_digest == query.digest(tenant)).then_some(cursor)
 }
 
 /// Builds the response: families in the order of their creation, without payloads.
 ///
 /// # Errors
-/// [`Failure`] if a family ended for a reason that can't be encoded as data.
+/// Returns a [`Failure`] if a family's `dead` field holds a refusal that maps to a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     page: Page<FamilyView>,
@@ -95,14 +100,15 @@ response_decoder!(
     }
 );
 
-/// Returns the approximate size of an encoded family in bytes. It keeps pages below the size limit
-/// of a message.
+/// Returns the approximate size of an encoded family in bytes. Listings use the estimate to keep
+/// each page below the message size limit.
 #[must_use]
 pub fn estimated_size(view: &FamilyView) -> usize {
     let pairs = |pairs: &[(Arc<str>, Arc<str>)]| {
         pairs.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>()
     };
     let device = view.device.as_ref().map_or(0, |device| device.as_str().len());
+    // 256 bytes is an allowance for all other fields.
     256 + view.subject.as_str().len()
         + view.client.as_str().len()
         + device

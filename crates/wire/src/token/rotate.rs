@@ -19,13 +19,14 @@ use crate::response::response_decoder;
 /// The result of a rotation.
 #[derive(Clone, PartialEq)]
 pub enum Rotated {
-    /// The caller's successor is now the head of the family.
+    /// The token was rotated. The caller's successor is now the family's newest token.
     Rotated(IssuedTokenParts),
-    /// The successor of an earlier caller. Unseal it with the presented token.
+    /// An earlier request already rotated the token. The caller gets that request's successor by
+    /// decrypting `seal` with the presented token.
     Replayed {
-        /// The data of the earlier caller's token.
+        /// The non-secret parts of the successor.
         token: IssuedTokenParts,
-        /// The seal, as the earlier caller made it.
+        /// The successor, as the earlier caller encrypted it.
         seal: Bytes,
     },
     /// A concurrent caller already holds a newer token.
@@ -33,7 +34,8 @@ pub enum Rotated {
         /// Generation of the newest token.
         head: Generation,
     },
-    /// The caller's own successor is valid as well.
+    /// An earlier request already rotated the token, but the caller's successor was accepted as an
+    /// additional valid token.
     Adopted(IssuedTokenParts),
 }
 
@@ -82,10 +84,13 @@ pub(crate) fn decode_request(r: v1::RotateRequest) -> Result<Write, Violation> {
     })?;
     let digest = read("successor.secret_digest", successor.secret_digest)?;
     let losers = read("losers", r.losers)?;
+
+    // A MAC means that the token is native. Only opaque tokens may be rotated without a seal.
     if successor.seal.is_empty() && mac.is_some() {
         let problem = "is empty: seal the successor under a key derived from the presented token";
         return Err(Violation::new("successor.seal", problem));
     }
+
     let rotate = Rotate {
         token,
         successor: digest,
@@ -114,6 +119,7 @@ pub(crate) fn encode_response(
         }
         _ => return Err(reply_mismatch()),
     };
+
     Ok(v1::RotateResponse { outcome: Some(outcome), ..Default::default() })
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn decode_request(r: v1::TouchRequest) -> Result<Write, Violation> {
 pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::TouchResponse, Failure> {
     let refusal = match done {
         Done::Touched => None,
-        // There is nothing to confirm: the client has received a newer token.
+        // The family already has a newer token, so the presented token is reported as spent.
         Done::Superseded { head } => Some(refusal::encode(Refusal::Spent { head })?),
         _ => return Err(reply_mismatch()),
     };

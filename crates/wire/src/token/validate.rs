@@ -43,7 +43,7 @@ pub(crate) fn decode_request(r: v1::ValidateRequest) -> Result<Query, Violation>
 /// Builds the response with the token's family.
 ///
 /// # Errors
-/// [`Failure`] if the family ended for a reason that can't be encoded as data.
+/// Returns a [`Failure`] if the family's `dead` field holds a refusal that maps to a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     family: FamilyView,
@@ -53,7 +53,8 @@ pub fn encode_response(
 }
 
 response_decoder!(
-    /// Decodes the token's family, which is returned if it is active and the token is its newest.
+    /// Decodes the token's family. The outcome is a refusal unless the family is active and the
+    /// token is its newest token.
     (r: ValidateResponse, read) -> ReadOutcome<FamilyView> {
         Outcome::Active(pb) => family::decode(*pb)?
     }

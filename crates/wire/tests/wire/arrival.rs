@@ -1,4 +1,4 @@
-//! Helpers that pass a server's responses through their encoding, as a client receives them.
+//! Helpers that encode a response as a server does, and decode it as a client does.
 
 use bytes::Bytes;
 use jeton_types::ids::{Mac, Position, UnixMs};
@@ -10,7 +10,7 @@ use jeton_wire::{Failure, codec};
 use prost::Message;
 
 pub fn round_trip<M: Message + prost::Name + Default>(message: &M) -> M {
-    codec::decode_message(Bytes::from(message.encode_to_vec())).expect("own bytes decode")
+    codec::decode_message(Bytes::from(message.encode_to_vec())).expect("the message should decode")
 }
 
 /// Builds the response to a successful mutation at position 99.
@@ -22,7 +22,7 @@ pub fn done(kind: Kind, done: Done, mac: Option<&Mac>) -> Result<Response, Failu
 /// Encodes and decodes a response as a pipeline result.
 pub fn pipeline_round_trip(response: Response) -> Response {
     let result = v1::OperationResult { tag: 1, response: Some(response) };
-    round_trip(&result).response.expect("it was one")
+    round_trip(&result).response.expect("the result should contain a response")
 }
 
 /// Encodes a reply as a server does, and decodes it as a client does.
@@ -32,7 +32,7 @@ macro_rules! received {
     };
     ($name:ident by $folder:ident::$label:ident: $done:expr, $mac:expr) => {{
         let kind = jeton_wire::operation::Kind::$name;
-        let response = crate::arrival::done(kind, $done, $mac).expect("a response");
+        let response = crate::arrival::encode_success(kind, $done, $mac).expect("should encode");
         match crate::arrival::pipeline_round_trip(response) {
             jeton_wire::pb::v1::operation_result::Response::$name(response) => {
                 jeton_wire::$folder::$label::decode_response(response).expect("well formed")

@@ -10,6 +10,8 @@ use jeton_wire::{admin, decode, operation};
 
 use crate::samples;
 
+/// Applies `mutate` to a request. Passing the closure to a function lets Rust infer its argument
+/// type.
 fn change<R>(request: &mut R, mutate: impl FnOnce(&mut R)) {
     mutate(request);
 }
@@ -27,9 +29,11 @@ macro_rules! case {
 #[track_caller]
 fn expect_violation(violation: &Violation, field: &str, message: &str) {
     assert_eq!(violation.field, field, "{violation}");
-    assert!(violation.description.contains(message), "{violation} does not say: {message}");
+    assert!(violation.description.contains(message), "{violation} does not contain: {message}");
 }
 
+/// Defines a test that starts from a valid sample request. Each row has a closure that makes the
+/// request invalid, the expected field path, and a fragment of the expected message.
 macro_rules! table {
     (
         $name:ident: $kind:ident of $good:expr;
@@ -51,11 +55,11 @@ fn zeros(len: usize) -> Bytes {
 }
 
 fn token(r: &mut v1::RotateRequest) -> &mut v1::PresentedToken {
-    r.token.as_mut().expect("the sample has one")
+    r.token.as_mut().expect("the sample has a token")
 }
 
 fn successor(r: &mut v1::RotateRequest) -> &mut v1::Successor {
-    r.successor.as_mut().expect("the sample has one")
+    r.successor.as_mut().expect("the sample has a successor")
 }
 
 table! { bad_rotation_names_the_field: Rotate of samples::rotate();
@@ -301,20 +305,22 @@ fn values_at_their_limits_are_accepted() {
     r.payload = zeros(65_536);
     r.attributes = attributes((0..16).map(|i| (format!("{i:064}"), long(256))));
     r.lifetime_ms = Some(jeton_types::limits::FAMILY_LIFETIME_MAX.0);
-    operation::decode(Some(Request::CreateSession(r))).expect("at the limits");
+    operation::decode(Some(Request::CreateSession(r))).expect("limits should be inclusive");
+
     let Request::ListSessions(mut r) = samples::request(&samples::list_sessions()) else {
         panic!("the sample is of another kind")
     };
+    // The page token is the hex encoding of a session id of the maximum length.
     (r.page_size, r.page_token) = (1_000, "61".repeat(256));
-    operation::decode(Some(Request::ListSessions(r))).expect("at the limits");
+    operation::decode(Some(Request::ListSessions(r))).expect("limits should be inclusive");
 }
 
 #[test]
 fn operation_requires_a_request_and_a_deadline() {
-    expect_violation(&operation::decode(None).expect_err("nothing"), "request", "missing");
-    expect_violation(&decode::deadline(0).expect_err("no time"), "deadline_ms", "is 0");
+    expect_violation(&operation::decode(None).expect_err("a request is required"), "request", "missing");
+    expect_violation(&decode::deadline(0).expect_err("a zero deadline is invalid"), "deadline_ms", "is 0");
     assert_eq!(
-        decode::deadline(u64::MAX).expect("cut").as_millis(),
+        decode::deadline(u64::MAX).expect("a long deadline should be clamped").as_millis(),
         u128::from(decode::DEADLINE_MS_MAX)
     );
 }
@@ -326,16 +332,22 @@ fn invalid_tenant_settings_are_rejected() {
     let violation_for =
         |changes: TenantSettings| admin::settings_change(&changes).expect_err("out of range");
     let unset = TenantSettings::default();
+
     let grace = TenantSettings { grace_default_ms: Some(3_600_001), ..unset };
     expect_violation(&violation_for(grace), "settings.grace_default_ms", "the limit is 3600000 ms");
+
     let lifetime = TenantSettings { family_lifetime_max_ms: Some(0), ..unset };
     expect_violation(&violation_for(lifetime), "settings.family_lifetime_max_ms", "is 0");
+
     let idle = TenantSettings { idle_default_ms: Some(u64::MAX), ..unset };
     expect_violation(&violation_for(idle), "settings.idle_default_ms", "the limit is");
+
     let ttl = TenantSettings { access_ttl_max_ms: Some(0), ..unset };
     expect_violation(&violation_for(ttl), "settings.access_ttl_max_ms", "is 0");
+
     let burst = TenantSettings { rotation_burst: Some(0), ..unset };
     expect_violation(&violation_for(burst), "settings.rotation_burst", "allow at least one");
+
     let rate = TenantSettings { rotations_per_s: Some(1_001), ..unset };
     expect_violation(&violation_for(rate), "settings.rotations_per_s", "the limit is 1000");
 

@@ -41,6 +41,7 @@ fn transport_error_has_an_unknown_outcome() {
     assert_eq!((transport.code, &*transport.reason), (Code::Unavailable, "TRANSPORT"));
     assert!(!transport.not_executed, "whether it was executed is unknown");
 
+    // A status with undecodable details is treated as a transport error, too.
     let garbage = Status::with_details(Code::Aborted, "odd", Bytes::from_static(b"\xff\xff\xff"));
     assert_eq!(&*Failure::from(garbage).reason, "TRANSPORT");
 }
@@ -63,12 +64,12 @@ fn retry_delays_are_never_rounded_down() {
 #[test]
 fn only_transient_and_invalid_refusals_become_failures() {
     let limited = Refusal::RateLimited { retry_after: DurationMs(750) };
-    let failure = refusal::encode(limited).expect_err("an error");
+    let failure = refusal::encode(limited).expect_err("should map to a gRPC error");
     assert_eq!((failure.code, failure.not_executed), (Code::ResourceExhausted, true));
     assert_eq!(failure.retry_after, Some(Duration::from_millis(750)));
 
     let sweeps_pending = Refusal::SweepsPending { retry_after: DurationMs(250) };
-    let failure = refusal::encode(sweeps_pending).expect_err("an error");
+    let failure = refusal::encode(sweeps_pending).expect_err("should map to a gRPC error");
     assert_eq!((failure.code, &*failure.reason), (Code::ResourceExhausted, "SWEEPS_PENDING"));
     assert_eq!(
         (failure.not_executed, failure.retry_after),
@@ -77,7 +78,7 @@ fn only_transient_and_invalid_refusals_become_failures() {
 
     let field = "grace_ms".into();
     let invalid = Refusal::Invalid { field, problem: "is above the tenant's".into() };
-    let failure = refusal::encode(invalid).expect_err("an error");
+    let failure = refusal::encode(invalid).expect_err("should map to a gRPC error");
     assert_eq!((failure.code, failure.not_executed), (Code::InvalidArgument, true));
     assert_eq!(failure.violations, [Violation::new("grace_ms", "is above the tenant's")]);
 
@@ -100,6 +101,7 @@ fn admin_refusals_map_to_grpc_codes() {
         ),
         (Refusal::ClientMismatch, Code::FailedPrecondition, reason::REFUSED),
     ];
+
     for (refused, code, reason) in table {
         let failure = refusal::failure(refused.clone());
         assert_eq!((failure.code, &*failure.reason), (code, reason), "{refused:?}");
@@ -122,7 +124,7 @@ fn invalid_utf8_is_an_invalid_argument() {
 #[test]
 fn undecodable_response_is_an_internal_error() {
     let failure = codec::decode_message::<v1::RotateResponse>(Bytes::from_static(b"\xff"))
-        .expect_err("garbage");
+        .expect_err("the bytes are not a valid message");
     assert_eq!((failure.code, failure.not_executed), (Code::Internal, false));
 }
 
@@ -150,6 +152,7 @@ fn debug_output_redacts_secrets() {
         ..v1::CreateFamilyRequest::default()
     };
     let family = v1::Family { payload: planted(), ..v1::Family::default() };
+
     let printed = format!("{request:?} {create:?} {family:?}");
     assert!(printed.contains("generation: 2"));
     assert!(!printed.contains("planted"), "{printed}");

@@ -13,12 +13,14 @@ use tonic::{Code, Status};
 
 use crate::samples;
 
-/// Decodes as a server would.
+/// Decodes and validates a pipeline request, as a server does. Returns the number of its
+/// operations, or 0 if the message is undecodable.
 fn decode_as_server(bytes: &[u8]) -> usize {
     let bytes = Bytes::copy_from_slice(bytes);
     let Ok(message) = codec::decode_message::<v1::PipelineRequest>(bytes.clone()) else {
         return 0;
     };
+
     let operations = message.operations.len();
     for operation in message.operations {
         let _ = decode::deadline(operation.deadline_ms);
@@ -31,7 +33,7 @@ fn decode_as_server(bytes: &[u8]) -> usize {
     operations
 }
 
-/// Decodes as a client would.
+/// Decodes a pipeline response, as a client does, and ignores all errors.
 fn decode_as_client(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     if let Ok(message) = codec::decode_message::<v1::PipelineResponse>(bytes) {
@@ -126,15 +128,18 @@ fn request_with_too_many_parts_is_rejected() {
     let decode = |parts| {
         codec::decode_message::<v1::TransactRequest>(Bytes::from(transact(parts).encode_to_vec()))
     };
+
+    // Each operation counts as eight list entries.
     let max_operations = PARTS_MAX / 8;
-    assert_eq!(decode(max_operations).expect("as many as may be").then.len(), max_operations);
-    let refused = decode(max_operations + 1).expect_err("one more");
+    assert_eq!(decode(max_operations).expect("a request at the limit should decode").then.len(), max_operations);
+    let refused = decode(max_operations + 1).expect_err("the request exceeds the limit");
     assert_eq!(refused.reason, reason::TOO_LARGE);
     assert!(refused.not_executed && refused.message.contains("too many entries"));
 
+    // Inside a pipeline, the transaction itself counts as one more operation.
     let request = Some(v1::operation::Request::Transact(transact(max_operations)));
     let operation = v1::Operation { request, ..v1::Operation::default() };
     let pipeline = v1::PipelineRequest { operations: vec![operation] }.encode_to_vec();
     let refused = codec::decode_message::<v1::PipelineRequest>(Bytes::from(pipeline));
-    assert_eq!(refused.expect_err("the operation itself is one more").reason, reason::TOO_LARGE);
+    assert_eq!(refused.expect_err("the pipeline exceeds the limit").reason, reason::TOO_LARGE);
 }

@@ -32,13 +32,14 @@ fn decode_mutated(
 }
 
 fn filter(r: &mut v1::ListFamiliesRequest) -> &mut v1::FamilyFilter {
-    r.filter.as_mut().expect("the sample has one")
+    r.filter.as_mut().expect("the sample has a filter")
 }
 
 #[test]
 fn bad_listing_names_the_field() {
     let invalid_field =
         |mutate: fn(&mut v1::ListFamiliesRequest)| decode_mutated(mutate).unwrap_err().field;
+
     assert_eq!(invalid_field(|r| r.tenant.clear()), "tenant");
     assert_eq!(invalid_field(|r| r.filter = None), "filter");
     assert_eq!(invalid_field(|r| filter(r).subject = "x".repeat(257)), "filter.subject");
@@ -46,6 +47,7 @@ fn bad_listing_names_the_field() {
     assert_eq!(invalid_field(|r| filter(r).session = "x".repeat(257)), "filter.session");
     assert_eq!(invalid_field(|r| filter(r).device = "x".repeat(257)), "filter.device");
     assert_eq!(invalid_field(|r| r.page_size = limits::PAGE_ROWS_MAX + 1), "page_size");
+
     let without_root = invalid_field(|r| {
         filter(r).subject.clear();
         filter(r).client.clear();
@@ -53,6 +55,7 @@ fn bad_listing_names_the_field() {
         filter(r).grant.clear();
     });
     assert_eq!(without_root, "filter");
+
     let too_many_attributes = invalid_field(|r| {
         let names = (0..=limits::ATTRIBUTES_MAX).map(|n| (n.to_string(), String::new()));
         filter(r).attributes = names.collect();
@@ -65,9 +68,9 @@ fn page_size_defaults_to_100_and_allows_1000() {
     for (requested, expected) in [(0, 100), (1, 1), (limits::PAGE_ROWS_MAX, limits::PAGE_ROWS_MAX)]
     {
         let Ok(CheckedRequest::Read(read)) = decode_mutated(|r| r.page_size = requested) else {
-            panic!("{requested}")
+            panic!("page size {requested} should be accepted")
         };
-        let Query::Families(page) = read.query else { panic!("another query") };
+        let Query::Families(page) = read.query else { panic!("expected a family listing") };
         assert_eq!(page.families_max, expected);
     }
 }
@@ -75,7 +78,9 @@ fn page_size_defaults_to_100_and_allows_1000() {
 #[test]
 fn page_token_is_only_valid_for_its_query() {
     assert!(decode_mutated(|_| {}).is_ok());
-    assert!(decode_mutated(|r| r.page_token.clear()).is_ok(), "the first page needs none");
+    assert!(decode_mutated(|r| r.page_token.clear()).is_ok(), "the first page needs no page token");
+
+    // The first four mutations corrupt the page token. The last four change the query.
     let mutations: [fn(&mut v1::ListFamiliesRequest); 8] = [
         |r| r.page_token.push('0'),
         |r| r.page_token.truncate(79),
@@ -87,8 +92,10 @@ fn page_token_is_only_valid_for_its_query() {
         |r| filter(r).attributes.clear(),
     ];
     for (index, mutate) in mutations.into_iter().enumerate() {
-        assert_eq!(decode_mutated(mutate).unwrap_err().field, "page_token", "spoil {index}");
+        assert_eq!(decode_mutated(mutate).unwrap_err().field, "page_token", "mutation {index}");
     }
+
+    // Page tokens have a fixed length, for both small and large cursor values.
     let tenant = TenantId::new("acme").unwrap();
     let query = FamilyQuery::default();
     let after = FamilyCursor { created: Position(0), family: FamilyId([0; 16]) };
@@ -120,16 +127,18 @@ fn out_of_range_cap_is_rejected() {
         let Request::CreateFamily(mut r) = samples::request(&samples::create_family()) else {
             panic!("the sample is of another kind")
         };
-        mutate(r.cap.as_mut().expect("the sample has one"));
+        mutate(r.cap.as_mut().expect("the sample has a cap"));
         let decoded = operation::decode(Some(Request::CreateFamily(r)));
         decoded.map(drop).map_err(|violation| violation.field)
     };
+
     for max in [1, limits::CAP_FAMILIES_MAX] {
         assert_eq!(decode_with_cap(&|cap| cap.max = max), Ok(()));
     }
     for max in [0, limits::CAP_FAMILIES_MAX + 1] {
         assert_eq!(decode_with_cap(&|cap| cap.max = max), Err("cap.max".to_owned()));
     }
+
     for unknown in [0, 3, -1] {
         assert_eq!(decode_with_cap(&|cap| cap.scope = unknown), Err("cap.scope".to_owned()));
         assert_eq!(decode_with_cap(&|cap| cap.policy = unknown), Err("cap.policy".to_owned()));

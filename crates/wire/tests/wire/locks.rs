@@ -22,11 +22,11 @@ use crate::arrival::{self, received, round_trip};
 use crate::samples;
 
 fn lock_name() -> LockName {
-    LockName::new("refresh/upstream").expect("a good id")
+    LockName::new("refresh/upstream").expect("the id should be valid")
 }
 
 fn holder() -> HolderId {
-    HolderId::new("host-1/17").expect("a good id")
+    HolderId::new("host-1/17").expect("the id should be valid")
 }
 
 fn lease(fence: u64) -> LeaseName {
@@ -60,6 +60,7 @@ pub fn all() -> Vec<CheckedRequest> {
         release: true,
     };
     let flight = FlightQuery { lock: lock_name(), after: Fence(9), wait: DurationMs(5_000) };
+
     vec![
         write(Operation::Acquire(acquire)),
         write(Operation::Renew(Renew { leases: vec![lease(1), lease(2)] })),
@@ -119,11 +120,13 @@ fn lock_limits_are_inclusive() {
     assert_eq!(decode_with!(Acquire, |r| r.ttl_ms = ttl_min - 1), refused("ttl_ms"));
     assert!(decode_with!(Acquire, |r| r.ttl_ms = ttl_max).is_ok());
     assert_eq!(decode_with!(Acquire, |r| r.ttl_ms = ttl_max + 1), refused("ttl_ms"));
+
     let wait = limits::LOCK_WAIT_MAX.0;
     assert!(decode_with!(Acquire, |r| r.wait_ms = wait).is_ok());
     assert_eq!(decode_with!(Acquire, |r| r.wait_ms = wait + 1), refused("wait_ms"));
     assert!(decode_with!(Await, |r| r.wait_ms = wait).is_ok());
     assert_eq!(decode_with!(Await, |r| r.wait_ms = u64::MAX), refused("wait_ms"));
+
     let with_leases = |count: usize| {
         move |r: &mut v1::RenewRequest| {
             let lease = r.leases[0].clone();
@@ -132,6 +135,7 @@ fn lock_limits_are_inclusive() {
     };
     assert!(decode_with!(Renew, with_leases(limits::RENEW_LEASES_MAX)).is_ok());
     assert_eq!(decode_with!(Renew, with_leases(limits::RENEW_LEASES_MAX + 1)), refused("leases"));
+
     let sealed = |len: usize| {
         move |r: &mut v1::PublishRequest| {
             r.sealed_result = vec![0; len].into();
@@ -142,6 +146,7 @@ fn lock_limits_are_inclusive() {
         decode_with!(Publish, sealed(limits::RESULT_BYTES_MAX + 1)),
         refused("sealed_result")
     );
+
     let result_ttl = limits::RESULT_TTL_MAX.0;
     assert!(decode_with!(Publish, |r| r.ttl_ms = result_ttl).is_ok());
     assert_eq!(decode_with!(Publish, |r| r.ttl_ms = result_ttl + 1), refused("ttl_ms"));
@@ -154,8 +159,10 @@ fn lock_write_responses_round_trip() {
     let position = Position(99);
     let received = received!(Acquire by lock::acquire: Done::Granted(granted));
     assert_eq!(received, WriteOutcome { position, outcome: Ok(granted) });
+
     let received = received!(Renew by lock::renew: Done::Renewed { lost: vec![0, 2] });
     assert_eq!(received, WriteOutcome { position, outcome: Ok(vec![0, 2]) });
+
     let empty_outcome = WriteOutcome { position, outcome: Ok(()) };
     assert_eq!(received!(Release by lock::release: Done::Released), empty_outcome);
     assert_eq!(received!(Withdraw by lock::withdraw: Done::Withdrawn), empty_outcome);
@@ -165,7 +172,7 @@ fn lock_write_responses_round_trip() {
 #[test]
 fn queued_reply_cannot_be_encoded_as_a_response() {
     let queued = Done::Queued { asked: Position(3) };
-    let failure = arrival::done(Kind::Acquire, queued, None).expect_err("it waits");
+    let failure = arrival::done(Kind::Acquire, queued, None).expect_err("a queued request has no response yet");
     assert_eq!(failure.reason, "INTERNAL");
 }
 
@@ -179,10 +186,11 @@ fn lock_reads_round_trip_and_debug_omits_the_result() {
     };
     let landed = Flight::Landed { fence: Fence(5), sealed: Bytes::from_static(b"the result") };
     let read = mark(Position(12), Some(DurationMs(15)));
+
     for flight in [landed, Flight::Flying(held.clone()), Flight::Grounded] {
         let response = r#await::encode_response(read, flight.clone());
         assert!(!format!("{response:?}").contains("the result"));
-        let decoded = r#await::decode_response(round_trip(&response)).expect("well formed");
+        let decoded = r#await::decode_response(round_trip(&response)).expect("the response should decode");
         assert_eq!(
             (decoded.position, decoded.age),
             (Position(12), Some(Duration::from_millis(15)))
@@ -190,10 +198,11 @@ fn lock_reads_round_trip_and_debug_omits_the_result() {
         assert!(!format!("{decoded:?}").contains("the result"));
         assert_eq!(decoded.outcome, Ok(flight));
     }
+
     for held in [None, Some(held)] {
         let lock = LockView { held, waiters: 3 };
         let response = get_lock::encode_response(mark(Position(12), None), &lock);
-        let decoded = get_lock::decode_response(round_trip(&response)).expect("well formed");
+        let decoded = get_lock::decode_response(round_trip(&response)).expect("the response should decode");
         assert_eq!(decoded.outcome, Ok(lock));
     }
 }

@@ -23,7 +23,7 @@ fn decode_mutated(
 }
 
 fn token(r: &mut v1::RotateRequest) -> &mut v1::PresentedToken {
-    r.token.as_mut().expect("the sample has one")
+    r.token.as_mut().expect("the sample has a token")
 }
 
 #[test]
@@ -32,13 +32,17 @@ fn opaque_digest_cannot_be_mixed_with_native_fields() {
         decode_mutated(&samples::adopt(), mutate).map_err(|violation| violation.field)
     };
     assert_eq!(field(|_| {}), Ok(()));
+
     let mixed = Err("token.opaque_digest".to_owned());
     assert_eq!(field(|r| token(r).kid = 1), mixed);
     assert_eq!(field(|r| token(r).generation = 1), mixed);
     assert_eq!(field(|r| token(r).mac = Bytes::from_static(&[0; 16])), mixed);
     assert_eq!(field(|r| token(r).family_id = Bytes::from_static(&[0; 16])), mixed);
+
+    // The digest must have exactly 16 bytes.
     assert_eq!(field(|r| token(r).opaque_digest = Bytes::from_static(&[0; 15])), mixed);
     assert_eq!(field(|r| token(r).opaque_digest = Bytes::from_static(&[0; 17])), mixed);
+
     // An empty token is decoded as a native token with missing fields.
     assert_eq!(field(|r| token(r).opaque_digest.clear()), Err("token.family_id".to_owned()));
 }
@@ -48,16 +52,21 @@ fn only_opaque_tokens_allow_adoption_or_an_empty_seal() {
     let field = |sample, mutate: fn(&mut v1::RotateRequest)| {
         decode_mutated(&sample, mutate).map_err(|violation| violation.field)
     };
+
+    // `samples::rotate` presents a native token, and `samples::adopt` presents an opaque token.
     let adopt = |r: &mut v1::RotateRequest| r.losers = v1::Losers::Adopt.into();
     assert_eq!(field(samples::rotate(), adopt), Err("losers".to_owned()));
+    // 2 is not a value of the `Losers` enum.
     assert_eq!(field(samples::adopt(), |r| r.losers = 2), Err("losers".to_owned()));
-    let clear_seal = |r: &mut v1::RotateRequest| r.successor.as_mut().expect("one").seal.clear();
+
+    let clear_seal = |r: &mut v1::RotateRequest| r.successor.as_mut().expect("the sample has a successor").seal.clear();
     assert_eq!(field(samples::rotate(), clear_seal), Err("successor.seal".to_owned()));
     assert_eq!(field(samples::adopt(), clear_seal), Ok(()));
+
     let max = limits::SEAL_BYTES_MAX;
     for (len, expected) in [(max, Ok(())), (max + 1, Err("successor.seal".to_owned()))] {
         let sealed = |r: &mut v1::RotateRequest| {
-            r.successor.as_mut().expect("one").seal = Bytes::from(vec![0; len]);
+            r.successor.as_mut().expect("the sample has a successor").seal = Bytes::from(vec![0; len]);
         };
         let result = decode_mutated(&samples::adopt(), sealed).map_err(|violation| violation.field);
         assert_eq!(result, expected);
@@ -69,13 +78,16 @@ fn get_family_requires_either_an_id_or_a_token() {
     let Request::GetFamily(by_id) = samples::request(&samples::get_family()) else {
         panic!("the sample is of another kind")
     };
+
     let presented = encode::presented(&samples::opaque(), None);
     let both = v1::GetFamilyRequest { token: Some(presented), ..by_id.clone() };
     let violation = operation::decode(Some(Request::GetFamily(both.clone()))).unwrap_err();
     assert_eq!(violation.field, "family_id");
+
     let neither = v1::GetFamilyRequest { family_id: Bytes::new(), ..by_id };
     let violation = operation::decode(Some(Request::GetFamily(neither))).unwrap_err();
     assert_eq!(violation.field, "family_id");
+
     let token = v1::GetFamilyRequest { family_id: Bytes::new(), ..both };
     assert!(operation::decode(Some(Request::GetFamily(token))).is_ok());
 }
@@ -93,14 +105,16 @@ fn out_of_range_ancestors_max_is_rejected() {
             settings: Some(settings),
             ..Default::default()
         };
+
         let result = admin::create_tenant(&request, jeton_types::command::KeyMaterial([7; 32]));
         result
             .map(|command| match command.operation {
                 Operation::CreateTenant(operation) => operation.settings.ancestors_max,
-                other => panic!("another operation: {other:?}"),
+                other => panic!("expected CreateTenant: {other:?}"),
             })
             .map_err(|violation| violation.field)
     };
+
     for good in [limits::ANCESTORS_MIN, limits::ANCESTORS_MAX] {
         assert_eq!(settings(good), Ok(good));
     }

@@ -63,7 +63,7 @@ fn put() -> PutRecord {
     }
 }
 
-/// Returns a put with an idle lifetime, an absolute expiry time and a grant.
+/// Returns a `PutRecord` command with an idle lifetime, an absolute expiry time and a grant.
 fn put_with_idle_lifetime() -> PutRecord {
     let key = KeyDigest([6; 16]);
     PutRecord {
@@ -107,6 +107,7 @@ pub fn all() -> Vec<CheckedRequest> {
     let look_up = |by| LookUpRecord { kind: kind(), by, guesser };
     let issuer = IssuerId::new("issuer").expect("a good id");
     let expires_at = UnixMs(77);
+
     vec![
         write(Operation::PutRecord(Box::new(put()))),
         write(Operation::PutRecord(Box::new(PutRecord { when: PutWhen::Absent, ..put() }))),
@@ -193,21 +194,28 @@ fn record_write_responses_round_trip() {
         authenticated_at: Some(Position(1)),
         expires_at: None,
     };
+
     let put = received!(PutRecord by record::put_record: Done::RecordPut { version: 4 });
     assert_eq!(put.outcome, Ok(4));
+
     let updated = received!(UpdateRecord by record::update_record: Done::RecordPut { version: 5 });
     assert_eq!(updated.outcome, Ok(5));
+
     let found = Done::RecordFound(Box::new(view()));
     let found = received!(LookUpRecord by record::look_up_record: found);
     assert_eq!(found.outcome, Ok(view()));
+
     let deleted = Done::RecordDeleted { existed: true };
     let deleted = received!(DeleteRecord by record::delete_record: deleted);
     assert_eq!(deleted.outcome, Ok(true));
+
     let cut = received!(DeleteRecords by record::delete_records: Done::Cut);
     assert_eq!(cut.outcome, Ok(()));
+
     let collected = Done::Collected { count: 3, more: true };
     let collected = received!(CollectExpired by record::collect_expired: collected);
     assert_eq!(collected.outcome, Ok(Collected { count: 3, more: true }));
+
     let done = Done::Consumed(Box::new(consumed.clone()));
     assert_eq!(received!(Consume by record::consume: done).outcome, Ok(consumed));
     assert_eq!(received!(SeenOnce by record::seen_once: Done::Fresh).outcome, Ok(()));
@@ -218,22 +226,25 @@ fn record_reads_and_page_tokens_round_trip() {
     let read = mark(Position(5), None);
     let decoded =
         get_record::decode_response(round_trip(&get_record::encode_response(read, view())));
-    assert_eq!(decoded.expect("well formed").outcome, Ok(view()));
+    assert_eq!(decoded.expect("the response should decode").outcome, Ok(view()));
+
     let next = Some(KeyDigest([0x1f; 16]));
     let page = RecordPage { records: vec![view()], next };
     let decoded_page =
         find_records::decode_response(round_trip(&find_records::encode_response(read, page)));
-    let page = decoded_page.expect("well formed").outcome.expect("a page");
+    let page = decoded_page.expect("the response should decode").outcome.expect("a page");
     assert_eq!(page.rows, [view()]);
+
+    // Sending the page token back must resume the listing at the same key.
     let tenant = samples::tenant();
     let index = KeyDigest([1; 16]);
     let consistency = Consistency::Linearizable;
-    let token = page.next.expect("more follow");
+    let token = page.next.expect("the page should have a next-page token");
     let request =
         find_records::encode_request(&tenant, &kind(), &index, 10, &token, false, consistency);
     let Ok(CheckedRequest::Read(read)) = operation::decode(Some(Request::FindRecords(request)))
     else {
-        panic!("a token of ours is taken")
+        panic!("the returned page token should be accepted")
     };
     assert!(matches!(read.query, Query::Records(sample) if sample.after == next));
 }
@@ -243,7 +254,7 @@ fn decode_mutated(
     mutate: impl FnOnce(&mut v1::PutRecordRequest),
 ) -> Result<CheckedRequest, Violation> {
     let request = samples::request(&write(Operation::PutRecord(Box::new(put()))));
-    let Request::PutRecord(mut r) = request else { panic!("the sample is a put") };
+    let Request::PutRecord(mut r) = request else { panic!("expected a PutRecord request") };
     mutate(&mut r);
     operation::decode(Some(Request::PutRecord(r)))
 }
@@ -263,6 +274,8 @@ fn preconditions(count: usize) -> Vec<v1::Precondition> {
 fn record_limits_are_inclusive() {
     let max = limits::RECORD_VALUE_BYTES_MAX;
     let day = 24 * 60 * 60 * 1_000;
+
+    // Values exactly at their limits are accepted.
     for good in [
         decode_mutated(|r| r.value = Bytes::from(vec![0; max])),
         decode_mutated(|r| r.index_keys = index_keys(limits::INDEX_KEYS_MAX)),
@@ -273,6 +286,8 @@ fn record_limits_are_inclusive() {
     ] {
         assert!(good.is_ok(), "{good:?}");
     }
+
+    // Invalid values are rejected, and the violation names the field.
     for (bad, field) in [
         (decode_mutated(|r| r.value = Bytes::from(vec![0; max + 1])), "value"),
         (decode_mutated(|r| r.index_keys = index_keys(limits::INDEX_KEYS_MAX + 1)), "index_keys"),
@@ -306,6 +321,7 @@ fn record_limits_are_inclusive() {
 fn digests_and_values_are_never_printed() {
     let request = samples::request(&write(Operation::PutRecord(Box::new(put()))));
     let printed = format!("{request:?}");
+    // The sample's value is "value", and the digest in its precondition consists of 0x07 bytes.
     assert!(!printed.contains("value") && !printed.contains("\\x07"), "{printed}");
 }
 

@@ -1,4 +1,4 @@
-//! Each end receives exactly what the other end has sent.
+//! Tests that requests and responses are unchanged after encoding and decoding.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,11 +46,13 @@ fn revocation_progress_and_dry_run_round_trip() {
         reason: Some("breach".into()),
         sweep: Some(sweep),
     };
+
     for view in [view.clone(), RevocationView { sweep: None, ..view }] {
         let response = get_revocation::encode_response(mark(Position(10), None), &view);
         let decoded = get_revocation::decode_response(round_trip(&response)).expect("well formed");
         assert_eq!((decoded.position, decoded.outcome), (Position(10), Ok(view)));
     }
+
     let count = MatchCount {
         families: 12,
         sessions: 3,
@@ -59,6 +61,7 @@ fn revocation_progress_and_dry_run_round_trip() {
         redis_keys: 5,
         others_exact: true,
     };
+
     let response = revoke_where::encode_dry_run_response(mark(Position(10), None), count);
     let decoded = revoke_where::decode_response(round_trip(&response)).expect("well formed");
     assert_eq!(decoded.outcome.expect("no refusal").matched, Some(count));
@@ -94,7 +97,7 @@ fn reused() -> Refusal {
     })
 }
 
-/// Returns all refusals that are encoded as data rather than as gRPC errors.
+/// Returns all refusals that are sent in a regular response rather than as gRPC errors.
 fn refusals() -> Vec<Refusal> {
     vec![
         Refusal::NotFound,
@@ -138,7 +141,7 @@ fn every_refusal_round_trips_for_every_operation() {
     for refusal in refusals() {
         for kind in Kind::ALL {
             let at = mark(Position(99), Some(DurationMs(3)));
-            let response = operation::refuse(*kind, at, refusal.clone()).expect("data");
+            let response = operation::refuse(*kind, at, refusal.clone()).expect("the refusal should encode");
             let (response_kind, pb) = operation::outcome(&response).expect("no failure");
             assert_eq!((response_kind, pb.is_some()), (*kind, true), "{refusal:?}");
             let decoded = samples::refusal(pipeline_round_trip(response)).expect("well formed");
@@ -150,7 +153,7 @@ fn every_refusal_round_trips_for_every_operation() {
 #[test]
 fn refusal_carries_its_position() {
     let at = mark(Position(99), Some(DurationMs(3)));
-    let refuse = |kind| operation::refuse(kind, at, Refusal::NotFound).expect("data");
+    let refuse = |kind| operation::refuse(kind, at, Refusal::NotFound).expect("the refusal should encode");
     let Response::Touch(touch) = refuse(Kind::Touch) else { panic!("unexpected response") };
     assert_eq!(touch.position, 99);
     let Response::GetLock(lock) = refuse(Kind::GetLock) else { panic!("unexpected response") };
@@ -185,6 +188,7 @@ fn rotation_responses_round_trip_with_mac_and_seal() {
         expires_at: UnixMs(1_000),
         idle_expires_at: UnixMs(900),
     };
+
     let rotate = |done, mac| received!(Rotate by token::rotate: done, mac).outcome;
     let first = rotate(Done::Rotated(rotated.clone()), Some(&mac));
     assert_eq!(first, Ok(RotateOutcome::Rotated(token)));
@@ -198,7 +202,7 @@ fn rotation_responses_round_trip_with_mac_and_seal() {
     assert_eq!(replay_outcome, Ok(RotateOutcome::Replayed { token, seal }));
     assert!(!format!("{replay_outcome:?}").contains("sealed"), "seals are never printed");
 
-    // An opaque token has no mac, and must not be given one.
+    // An opaque token has no MAC. Encoding it with a MAC is an error.
     let opaque = Rotated { kid: None, ..rotated };
     let adopted = Adopted { rotated: opaque.clone(), origin_match };
     let adopt_outcome = rotate(Done::Adopted(adopted), None);
@@ -222,12 +226,14 @@ fn family_and_revocation_responses_round_trip() {
         evicted: vec![FamilyId([3; 16]), FamilyId([2; 16])],
         over_soft_quota: true,
     };
+
     let mac = Mac([6; 16]);
     let result =
         received!(CreateFamily by token::create_family: Done::FamilyCreated(created), Some(&mac));
     let created = result.outcome.expect("created");
     assert_eq!(created.evicted, [FamilyId([3; 16]), FamilyId([2; 16])]);
     assert!(created.over_soft_quota);
+
     let token = created.token;
     let key = Some(MacKey { kid: Kid(1), mac });
     let family = FamilyId([9; 16]);
@@ -237,11 +243,13 @@ fn family_and_revocation_responses_round_trip() {
     let updated =
         received!(UpdateFamily by token::update_family: Done::FamilyUpdated { version: 4 });
     assert_eq!(updated.outcome, Ok(4));
+
     let kept = Except { families: vec![FamilyId([7; 16])], sessions: vec![samples::session()] };
     let revoked = RevokedWhere { predicate: true, kept };
     let done = Done::RevokedWhere(Box::new(revoked.clone()));
     let decoded = received!(RevokeWhere by revocation::revoke_where: done);
     assert_eq!(decoded.outcome, Ok(RevokeWhereResult { revoked, matched: None }));
+
     for (done, expected) in [
         (Done::Revoked { already: false }, Revocation::Revoked),
         (Done::Revoked { already: true }, Revocation::Already),
@@ -254,10 +262,12 @@ fn family_and_revocation_responses_round_trip() {
         let by_jti = received!(RevokeAccessToken by revocation::revoke_access_token: done);
         assert_eq!(by_jti.outcome, Ok(expected));
     }
+
     let place = StatusPlace { uri: "https://j/t/acme/status-lists/3".into(), index: 9 };
     let done = Done::AccessTokenTracked(Box::new(place.clone()));
     let tracked = received!(TrackAccessToken by revocation::track_access_token: done);
     assert_eq!(tracked.outcome, Ok(place));
+
     let sent = received!(SendSignal by revocation::send_signal: Done::SignalSent);
     assert_eq!(sent.outcome, Ok(()));
 }
@@ -271,7 +281,7 @@ fn native_token_without_mac_is_an_internal_error() {
         expires_at: UnixMs(1),
         idle_expires_at: UnixMs(1),
     };
-    let failure = done(Kind::Rotate, Done::Rotated(rotated), None).expect_err("no mac");
+    let failure = done(Kind::Rotate, Done::Rotated(rotated), None).expect_err("a native token requires a MAC");
     assert_eq!(failure.reason, "INTERNAL");
 }
 
@@ -329,6 +339,7 @@ fn responses_preserve_stored_control_characters() {
         attributes: vec![("a\nb".into(), "1".into())],
         ..view(Some(Refusal::Revoked(by)))
     };
+
     let response =
         get_family::encode_response(mark(Position(1), None), family.clone()).expect("a response");
     let decoded = get_family::decode_response(round_trip(&response)).expect("well formed");
@@ -350,6 +361,7 @@ fn access_verdicts_round_trip() {
         (Basis::Suspension, RevocationCause::Suspension),
         (Basis::Session, RevocationCause::Session),
     ];
+
     let answers: Vec<_> = denial_reasons.into_iter().map(denied).chain([Access::Active]).collect();
     let response = check_access::encode_response(mark(Position(12), None), answers.clone());
     let decoded = check_access::decode_response(round_trip(&response)).expect("well formed");

@@ -30,23 +30,23 @@ use jeton_wire::query::{
 use jeton_wire::{lock, record, revocation, session as sessions, token as tokens};
 
 pub fn tenant() -> TenantId {
-    TenantId::new("acme").expect("a good id")
+    TenantId::new("acme").expect("the id should be valid")
 }
 
 pub fn client() -> ClientId {
-    ClientId::new("web-app").expect("a good id")
+    ClientId::new("web-app").expect("the id should be valid")
 }
 
 pub fn device() -> DeviceId {
-    DeviceId::new("téléphone").expect("a good id")
+    DeviceId::new("téléphone").expect("the id should be valid")
 }
 
 pub fn subject() -> SubjectId {
-    SubjectId::new("alice").expect("a good id")
+    SubjectId::new("alice").expect("the id should be valid")
 }
 
 pub fn session() -> SessionId {
-    SessionId::new("08a5019c-17e1-4977-8f42-65a12843ea02").expect("a good id")
+    SessionId::new("08a5019c-17e1-4977-8f42-65a12843ea02").expect("the id should be valid")
 }
 
 pub fn token() -> PresentedToken {
@@ -198,7 +198,7 @@ pub fn opaque() -> Presented {
     Presented::Opaque(SecretDigest([21; 16]))
 }
 
-/// Rotates an opaque token, without a seal.
+/// Returns a request that rotates an opaque token with `Losers::Adopt` and without a seal.
 pub fn adopt() -> CheckedRequest {
     let rotate = Rotate {
         token: opaque(),
@@ -404,7 +404,8 @@ pub fn all() -> Vec<CheckedRequest> {
     .collect()
 }
 
-/// Applies `mutation` to a request. Being a function, it lets the closure infer its argument type.
+/// Applies `mutation` to a request. Passing the closure to a function lets Rust infer its argument
+/// type.
 pub fn mutate<R>(request: &mut R, mutation: impl FnOnce(&mut R)) {
     mutation(request);
 }
@@ -426,7 +427,7 @@ macro_rules! table {
                 Operation::RevokeGrant(op) => {
                     Request::RevokeWhere(revocation::revoke_where::encode_grant(header, op))
                 }
-                other => panic!("clients can't ask for it: {other:?}"),
+                other => panic!("the operation has no request message: {other:?}"),
             }
         }
 
@@ -453,9 +454,9 @@ jeton_wire::operations!(table);
 pub fn request(sample: &CheckedRequest) -> Request {
     match sample {
         CheckedRequest::Write(Write { command, mac, part_macs }) => {
-            let tenant = command.tenant.as_ref().expect("one");
+            let tenant = command.tenant.as_ref().expect("the sample has a tenant");
             let name = command.request;
-            let header = Header::new(tenant, name.expect("one"));
+            let header = Header::new(tenant, name.expect("the sample has a request id"));
             mutation(header.mac(mac.as_ref()).part_macs(part_macs), &command.operation)
         }
         CheckedRequest::Read(read) => encode_read(read),
@@ -465,6 +466,7 @@ pub fn request(sample: &CheckedRequest) -> Request {
 fn encode_read(Read { tenant, query, consistency }: &Read) -> Request {
     let level = *consistency;
     let encode_token = |token, mac: &Option<Mac>| encode::presented(token, mac.as_ref());
+
     match query {
         Query::Validate { token, mac, client, binding } => {
             let token = encode_token(token, mac);

@@ -43,6 +43,7 @@ fn session_write_responses_round_trip() {
             assert_eq!(decoded.outcome, Ok(Ended { revocation, clients, next }));
         }
     }
+
     let decoded = received!(EndSession by session::end_session: Done::NothingToRevoke);
     assert_eq!(decoded.outcome.map(|ended| ended.revocation), Ok(Revocation::Unknown));
 }
@@ -55,6 +56,7 @@ fn suspension_responses_round_trip() {
         let decoded = received!(Resume by revocation::resume: Done::Resumed { already });
         assert_eq!(decoded.outcome, Ok(already));
     }
+
     let decoded =
         received!(RequireReauthentication by revocation::require_reauthentication: Done::Cut);
     assert_eq!(decoded.outcome, Ok(()));
@@ -83,6 +85,7 @@ fn view(dead: Option<Refusal>) -> SessionView {
 #[test]
 fn session_reads_round_trip_with_position_and_age() {
     let read = mark(Position(12), Some(DurationMs(15)));
+    // Stored attributes must round-trip even if they contain control characters.
     let with_newline = SessionView { attributes: vec![("a\nb".into(), "2".into())], ..view(None) };
     for view in [view(None), view(Some(revoked())), with_newline] {
         let response = get_session::encode_response(read, view.clone()).expect("a response");
@@ -93,11 +96,13 @@ fn session_reads_round_trip_with_position_and_age() {
         );
         assert_eq!(decoded.outcome, Ok(view));
     }
+
     let page = Rows { rows: vec![view(None)], next: Some(samples::session()) };
     let response = list_sessions::encode_response(read, page).expect("a response");
     let decoded = list_sessions::decode_response(round_trip(&response)).expect("well formed");
     let next = Some(session::encode_page_token(samples::session().as_str()));
     assert_eq!(decoded.outcome, Ok(Page { rows: vec![view(None)], next }));
+
     let page = Rows { rows: vec![samples::client()], next: None };
     let response = list_session_clients::encode_response(read, page);
     let decoded =

@@ -48,6 +48,7 @@ fn comparisons() -> Vec<Comparison> {
 
 pub fn all() -> CheckedRequest {
     let (then, part_macs) = parts();
+    // The `otherwise` branch repeats the first operation, so its MAC is repeated too.
     let otherwise = vec![then[0].clone()];
     let part_macs = part_macs.iter().chain(&part_macs[..1]).copied().collect();
     let operation = Transact { compare: comparisons(), then, otherwise };
@@ -60,7 +61,7 @@ pub fn all() -> CheckedRequest {
 fn request() -> v1::TransactRequest {
     match samples::request(&all()) {
         Request::Transact(request) => request,
-        other => panic!("clients can send it: {other:?}"),
+        other => panic!("expected a Transact request: {other:?}"),
     }
 }
 
@@ -77,7 +78,7 @@ fn every_transaction_operation_round_trips() {
 
 #[test]
 fn presented_returns_only_native_tokens() {
-    let CheckedRequest::Write(write) = all() else { panic!("a mutation") };
+    let CheckedRequest::Write(write) = all() else { panic!("expected a write") };
     let presented: Vec<_> = write.presented().collect();
     assert_eq!(presented.len(), 3, "a rotation, a touch, and the rotation of the other branch");
     assert!(presented.iter().all(|(token, mac)| {
@@ -91,23 +92,28 @@ fn violation_has_the_full_field_path() {
     let invalid_field = |mutate: fn(&mut v1::TransactRequest)| {
         let mut request = request();
         mutate(&mut request);
-        decode(request).expect_err("it was spoilt").field
+        decode(request).expect_err("the mutated request should be invalid").field
     };
+
     fn mutate_first(r: &mut v1::TransactRequest, change: fn(&mut v1::RotateRequest)) {
         match &mut r.then[0].operation {
             Some(Op::Rotate(rotate)) => change(rotate),
-            other => panic!("the first one is a rotation: {other:?}"),
+            other => panic!("the first operation should be a rotation: {other:?}"),
         }
     }
+
     fn compare(r: &mut v1::TransactRequest, index: usize, holds: v1::comparison::Holds) {
         r.compare[index].holds = Some(holds);
     }
+
     use v1::comparison::Holds;
     assert_eq!(invalid_field(|r| r.tenant.clear()), "tenant");
     assert_eq!(invalid_field(|r| r.request = None), "request");
     assert_eq!(invalid_field(|r| r.then[1].operation = None), "then[1].operation");
     assert_eq!(invalid_field(|r| r.otherwise[0].operation = None), "otherwise[0].operation");
     assert_eq!(invalid_field(|r| r.compare[2].holds = None), "compare[2].holds");
+
+    // An operation inside a transaction must not have its own tenant or request id.
     assert_eq!(
         invalid_field(|r| mutate_first(r, |rotate| rotate.tenant = "acme".into())),
         "then[0].rotate.tenant"
@@ -118,15 +124,17 @@ fn violation_has_the_full_field_path() {
         ),
         "then[0].rotate.request"
     );
+
     assert_eq!(
         invalid_field(|r| mutate_first(r, |rotate| rotate
             .token
             .as_mut()
-            .expect("one")
+            .expect("the rotation has a token")
             .mac
             .clear())),
         "then[0].rotate.token.mac"
     );
+
     assert_eq!(
         invalid_field(|r| compare(r, 0, Holds::RecordVersion(v1::RecordAtVersion::default()))),
         "compare[0].record_version.kind"
@@ -139,6 +147,8 @@ fn violation_has_the_full_field_path() {
         invalid_field(|r| compare(r, 4, Holds::LockHeld(v1::HeldLock::default()))),
         "compare[4].lock_held.lock"
     );
+
+    // A branch must not rotate the same family twice.
     assert_eq!(invalid_field(|r| r.then.insert(1, r.then[0].clone())), "then[1].rotate.token");
 }
 
@@ -150,24 +160,27 @@ fn transaction_limits_are_inclusive() {
         .then
         .into_iter()
         .find(|part| matches!(part.operation, Some(v1::transact_operation::Operation::Touch(_))));
-    let touch = touch.expect("there is one");
+    let touch = touch.expect("the sample contains a Touch");
+
     let mut request = request();
     request.compare = vec![request.compare[0].clone(); max_comparisons];
     request.then = vec![touch.clone(); max_operations];
     request.otherwise = vec![touch.clone(); max_operations];
-    decode(request.clone()).expect("as much as there may be");
+    decode(request.clone()).expect("a transaction at the limits should be valid");
+
     let field_over_limit = |change: &dyn Fn(&mut v1::TransactRequest)| {
         let mut request = request.clone();
         change(&mut request);
-        let violation = decode(request).expect_err("one too many");
+        let violation = decode(request).expect_err("the transaction exceeds a limit");
         assert!(violation.description.contains("33 entries: the limit is 32"), "{violation}");
         violation.field
     };
     assert_eq!(field_over_limit(&|r| r.compare.push(r.compare[0].clone())), "compare");
     assert_eq!(field_over_limit(&|r| r.then.push(touch.clone())), "then");
     assert_eq!(field_over_limit(&|r| r.otherwise.push(touch.clone())), "otherwise");
+
     let empty = v1::TransactRequest { then: Vec::new(), otherwise: Vec::new(), ..request };
-    assert_eq!(decode(empty).expect_err("nothing to do").field, "then");
+    assert_eq!(decode(empty).expect_err("an empty transaction is invalid").field, "then");
 }
 
 fn reply(position: u64, outcome: Result<Done, Refusal>) -> Reply {
@@ -200,20 +213,23 @@ fn operation_responses_keep_their_order_and_macs() {
             reply(77, Ok(Done::Rotated(rotated))),
         ]),
     };
+
     let kinds = [Kind::PutRecord, Kind::Rotate];
     let WriteOutcome { position, outcome } =
         round_trip_response(done, &kinds, &[None, Some(Mac([5; 16]))]);
     assert_eq!(position, Position(99));
-    let done = outcome.expect("done");
+    let done = outcome.expect("the transaction should not be refused");
     assert_eq!(done.unmet, Some(4));
-    let BranchResult::Committed(answers) = done.ran else { panic!("all of it was done") };
+
+    let BranchResult::Committed(answers) = done.ran else { panic!("the transaction should commit") };
     assert!(matches!(&answers[0], PartAnswer::PutRecord(put) if put.outcome == Ok(5)));
+
     let PartAnswer::Rotate(WriteOutcome { position, outcome }) = &answers[1] else {
         panic!("not a rotation")
     };
-    assert_eq!(*position, Position(77), "a replay keeps its own");
+    assert_eq!(*position, Position(77), "a replayed reply should keep its original position");
     let Ok(RotateOutcome::Rotated(token)) = outcome else { panic!("not rotated") };
-    assert_eq!(token.key.expect("native").mac, Mac([5; 16]));
+    assert_eq!(token.key.expect("a native token has a MAC").mac, Mac([5; 16]));
 }
 
 #[test]
@@ -223,12 +239,14 @@ fn aborted_transaction_reports_the_failed_operation() {
         ran: reply::TransactionRun::Stopped { operation: 1, answer: Box::new(answer) },
     };
     let kinds = [Kind::PutRecord, Kind::Rotate];
+
     for outcome in [Err(Refusal::ClientMismatch), Ok(Done::Superseded { head: Generation(4) })] {
         let done = round_trip_response(stopped(reply(99, outcome.clone())), &kinds, &[]).outcome;
-        let BranchResult::Aborted { operation, answer } = done.expect("it was judged").ran else {
-            panic!("it was stopped")
+        let BranchResult::Aborted { operation, answer } = done.expect("the transaction should be evaluated").ran else {
+            panic!("the transaction should be aborted")
         };
         assert_eq!(operation, 1);
+
         let PartAnswer::Rotate(rotate) = *answer else { panic!("not a rotation") };
         let expected = match outcome {
             Err(refusal) => Err(refusal),
@@ -242,7 +260,7 @@ fn aborted_transaction_reports_the_failed_operation() {
 fn transaction_refusal_round_trips() {
     let reply = reply(99, Err(Refusal::NameReused));
     let response = operation::reply(Kind::Transact, reply, None).expect("a response");
-    let Response::Transact(response) = response else { panic!("another answer") };
+    let Response::Transact(response) = response else { panic!("expected a Transact response") };
     let decoded = transact::decode_response(response).expect("well formed");
     assert_eq!(decoded.outcome, Err(Refusal::NameReused));
 }

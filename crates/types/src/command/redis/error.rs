@@ -1,4 +1,4 @@
-//! The errors of Redis commands, whether they are found while parsing or while running.
+//! The errors of Redis commands, both from parsing and from execution.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use crate::limits;
 
 /// The error reply to a Redis command. Clients recognize an error by the first word of its message.
 ///
-/// Rows store these errors for a few seconds, so all releases must agree on the variants. The
-/// messages may change.
+/// Replies, including these errors, are stored for a few seconds so that a retry gets the same
+/// reply. All releases must therefore agree on the variants, but the messages may change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RedisError {
     /// The key has a value of another type.
@@ -21,7 +21,7 @@ pub enum RedisError {
     /// A value or argument is not a number.
     #[error("ERR value is not a valid float")]
     NotFloat,
-    /// The number of elements is negative.
+    /// A count argument is negative.
     #[error("ERR value is out of range, must be positive")]
     NotPositive,
     /// The field of a hash is not an integer.
@@ -30,10 +30,10 @@ pub enum RedisError {
     /// The field of a hash is not a number.
     #[error("ERR hash value is not a float")]
     FieldNotFloat,
-    /// The sum is too large.
+    /// An increment or decrement would overflow a 64-bit integer.
     #[error("ERR increment or decrement would overflow")]
     Overflow,
-    /// The sum is not a number.
+    /// A floating-point increment would produce NaN or infinity.
     #[error("ERR increment would produce NaN or Infinity")]
     NotFinite,
     /// The new score is not a number.
@@ -69,7 +69,7 @@ pub enum RedisError {
         /// The size that the value would have.
         bytes: u64,
     },
-    /// The command reads too much.
+    /// The command or transaction reads more than [`limits::KEY_READ_BYTES_MAX`] bytes.
     #[error(
         "ERR the keys of one command or transaction have at most {} bytes together: read them in \
          several",
@@ -93,13 +93,15 @@ pub enum RedisError {
         /// The error message, which begins with a code like `ERR`.
         words: Arc<str>,
     },
-    /// A key would belong to a suspended user, so nobody could read it.
+    /// The written key would belong to a suspended user or tenant. The write is refused, because
+    /// the key could not be read afterwards.
     #[error(
         "ERR a value names a user who is suspended, or the tenant is, and nothing was changed: \
          see `jeton resume`, or `redis_subjects` if the key is no session"
     )]
     OwnerSuspended,
-    /// A command that only creates keys would continue a session that has ended.
+    /// A create-only command tried to recreate a session key that was revoked together with its
+    /// user.
     #[error(
         "ERR this key has ended with its user, and can't be created again yet, so nothing was \
          changed: use another name, or see `redis_subjects` if the key is no session"

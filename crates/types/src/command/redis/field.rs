@@ -13,7 +13,8 @@ use crate::ids::UnixMs;
 /// Commands on the lifetimes of a hash's fields. An expiry time in the past deletes a field.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum FieldCommand {
-    /// `HTTL`, `HPTTL`, `HEXPIRETIME`, `HPEXPIRETIME`.
+    /// `HTTL`, `HPTTL`, `HEXPIRETIME`, `HPEXPIRETIME`. With `is_left`, the reply is the remaining
+    /// lifetime instead of the expiry time.
     Time { name: Bytes, fields: Vec<Bytes>, is_left: bool, in_seconds: bool },
     /// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT`, `HPEXPIREAT`.
     SetEnd { name: Bytes, fields: Vec<Bytes>, end: NewEnd, when: EndWhen },
@@ -25,6 +26,7 @@ pub enum FieldCommand {
     Set { name: Bytes, pairs: Vec<(Bytes, Bytes)>, when: SetWhen, end: EndChange },
 }
 
+// Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 commands! {
     "httl" -5 reads [1 1 1] |args| parse_ttl(args, true, true);
     "hpttl" -5 reads [1 1 1] |args| parse_ttl(args, true, false);
@@ -38,6 +40,7 @@ commands! {
         Ok(FieldCommand::Persist { name: args.text()?, fields: parse_fields(args, 1)? }.into())
     };
     "hgetdel" -5 writes [1 1 1] |args| {
+        // An expiry time in the past deletes the fields.
         let end = EndChange::Set(NewEnd::At(UnixMs(0)));
         Ok(FieldCommand::Get { name: args.text()?, fields: parse_fields(args, 1)?, end }.into())
     };
@@ -56,16 +59,19 @@ fn parse_fields(args: &mut Args<'_>, args_per_field: usize) -> Result<Vec<Bytes>
         let message = "ERR Mandatory argument FIELDS is missing or not at the right position";
         return Err(RedisError::new(message));
     }
+
     let count = args.count()?;
     let values = args.all();
     if count == 0 || count.saturating_mul(args_per_field as u64) != values.len() as u64 {
         let message = "ERR The `numfields` parameter must match the number of arguments";
         return Err(RedisError::new(message));
     }
+
     Ok(values)
 }
 
-/// Parses an expiry option with its value, or the `alternative` option.
+/// Parses an optional `EX`, `PX`, `EXAT` or `PXAT` with its value. Also accepts the keyword in
+/// `alternative`, such as `PERSIST`, and then returns the change that is paired with it.
 fn parse_expiry(
     args: &mut Args<'_>,
     alternative: (&str, EndChange),
@@ -100,7 +106,9 @@ fn parse_set(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
     let when = args.one_of(conditions);
     let end = parse_expiry(args, ("KEEPTTL", EndChange::Keep))?.unwrap_or(EndChange::Remove);
+    // The condition may come before or after the expiry option.
     let when = when.or_else(|| args.one_of(conditions)).unwrap_or(SetWhen::Always);
+
     let pairs = parse_fields(args, 2)?.as_chunks::<2>().0.iter().cloned().map(Into::into).collect();
     Ok(FieldCommand::Set { name, pairs, when, end }.into())
 }

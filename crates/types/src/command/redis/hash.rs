@@ -26,11 +26,11 @@ pub enum HashCommand {
     Count { name: Bytes },
     /// `HSTRLEN`.
     Length { name: Bytes, field: Bytes },
-    /// `HSCAN` from cursor 0, with values. Older levels support only this form.
+    /// `HSCAN` from cursor 0, with values. A cluster at an older level supports no other `HSCAN`.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `HRANDFIELD`. Returns one field if there is no count. A negative count allows duplicates.
     Random { name: Bytes, count: Option<i64>, with_values: bool, seed: u64 },
-    /// `HSET`, which returns the number of new fields, and `HMSET`.
+    /// `HSET` and `HMSET`. With `counts` (`HSET`), the reply is the number of new fields.
     Set { name: Bytes, pairs: Vec<(Bytes, Bytes)>, counts: bool },
     /// `HSETNX`.
     SetNew { name: Bytes, field: Bytes, value: Bytes },
@@ -44,6 +44,7 @@ pub enum HashCommand {
     ScanFrom(MemberScan),
 }
 
+// Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 commands! {
     "hget" 3 reads [1 1 1] |args| {
         Ok(HashCommand::Get { name: args.text()?, field: args.text()? }.into())

@@ -16,7 +16,8 @@ pub enum ListCommand {
     Get { name: Bytes, index: i64 },
     /// `LRANGE`.
     Range { name: Bytes, from: i64, to: i64 },
-    /// `LPOS`: indexes of elements. A negative rank searches from the end.
+    /// `LPOS`: returns the indexes of matching elements. A negative `rank` searches from the tail.
+    /// `looks_max` is the `MAXLEN` option.
     Find { name: Bytes, value: Bytes, rank: i64, count: Option<u64>, looks_max: u64 },
     /// `LPUSH`, `RPUSH`, `LPUSHX`, `RPUSHX`.
     Push { name: Bytes, values: Vec<Bytes>, front: bool, only_existing: bool },
@@ -34,6 +35,7 @@ pub enum ListCommand {
     Trim { name: Bytes, from: i64, to: i64 },
 }
 
+// Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 commands! {
     "llen" 2 reads [1 1 1] |args| Ok(ListCommand::Count { name: args.text()? }.into());
     "lindex" 3 reads [1 1 1] |args| {
@@ -107,6 +109,7 @@ fn parse_is_left(args: &mut Args<'_>) -> Result<bool, RedisError> {
 fn parse_find(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
     let value = args.text()?;
+
     let mut rank = 1;
     let mut count = None;
     let mut looks_max = 0;
@@ -118,11 +121,13 @@ fn parse_find(args: &mut Args<'_>) -> Parsed {
             _ => return Err(RedisError::Syntax),
         }
     }
+
     if rank == 0 || rank == i64::MIN {
         return Err(RedisError::new(
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or \
              use negative to start from the end of the list",
         ));
     }
+
     Ok(ListCommand::Find { name, value, rank, count, looks_max }.into())
 }

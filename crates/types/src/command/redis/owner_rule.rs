@@ -10,18 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::TenantId;
 
-/// Locates the user id in the values of the keys with a given prefix.
+/// A rule that tells where the user id is stored in the value of a Redis key. It applies to all
+/// keys with a given prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "OwnerRule")]
 pub struct OwnerRule {
     /// The key prefix that the rule applies to. If empty, any key may be a session.
     pub prefix: Arc<str>,
-    /// The names of nested fields, separated by dots. A dot alone is the whole value.
+    /// The path to the user id: the names of nested fields, separated by dots. A single dot means
+    /// that the whole value is the user id.
     pub place: Arc<str>,
-    /// Whether a later login may use the name of an ended session.
+    /// Whether a later login may reuse the key name of an ended session (`names=reused`).
     pub reuses_names: bool,
-    /// Whether logins never reuse a key name (`names=unique`). If so, the app's own logout or an
-    /// expiry blocks further writes to the name.
+    /// Whether every login gets a new key name (`names=unique`). If so, writes to a key are also
+    /// blocked after the app has deleted the key, or the key has expired.
     pub closes_names: bool,
 }
 
@@ -34,19 +36,20 @@ pub enum OwnerRuleError {
     NoFieldPath,
     /// An option is unknown, empty, repeated or in the wrong place.
     #[error(
-        "has the wrong option `{0}`: write `tenant=NAME`, `prefix=TEXT`, and `names=unique` or \
+        "has an invalid option `{0}`: write `tenant=NAME`, `prefix=TEXT`, and `names=unique` or \
          `names=reused`, at most once each, before the field"
     )]
     Option(String),
     /// The rule would treat the whole value of every key as a user id.
-    #[error("would take every value for a user: add `prefix=` with the beginning of the names")]
+    #[error("would treat every value as a user id: add `prefix=` to select the session keys")]
     NoPrefix,
-    /// `names=unique` without a prefix would block rewriting deleted keys that are not sessions.
+    /// The entry has `names=unique` but no prefix. Such a rule would prevent any deleted key from
+    /// being written again, even if the key is not a session.
     #[error("has `names=unique` for all keys: add `prefix=` with the beginning of the names")]
     UniqueWithoutPrefix,
 }
 
-/// Writes the entry that [`OwnerRule::parse`] reads.
+/// Formats the rule in the syntax that [`OwnerRule::parse`] accepts.
 impl fmt::Display for OwnerRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.prefix.is_empty() {
@@ -76,6 +79,8 @@ impl OwnerRule {
         let mut prefix = "";
         let mut names = None;
         let mut path = entry.trim();
+
+        // Consume the leading `name=value` options. The remaining text is the field path.
         loop {
             let (word, rest) = path.split_once(' ').unwrap_or((path, ""));
             let invalid_option = || OwnerRuleError::Option(word.to_owned());
@@ -93,9 +98,12 @@ impl OwnerRule {
             }
             path = rest.trim_start();
         }
+
+        // Options are not allowed after the field path.
         if let Some(misplaced) = path.split(' ').skip(1).find(|word| word.contains('=')) {
             return Err(OwnerRuleError::Option(misplaced.to_owned()));
         }
+
         let rule = Self {
             prefix: prefix.into(),
             place: path.into(),
@@ -103,7 +111,7 @@ impl OwnerRule {
             closes_names: names == Some("unique"),
         };
         match path {
-            // Releases without options accepted an empty entry.
+            // A completely empty entry stays valid, because earlier releases accepted it.
             "" if !entry.trim().is_empty() => Err(OwnerRuleError::NoFieldPath),
             Self::WHOLE_VALUE if prefix.is_empty() => Err(OwnerRuleError::NoPrefix),
             _ if rule.closes_names && prefix.is_empty() => Err(OwnerRuleError::UniqueWithoutPrefix),

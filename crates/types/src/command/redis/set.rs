@@ -18,7 +18,7 @@ pub enum SetCommand {
     HasMany { name: Bytes, members: Vec<Bytes> },
     /// `SCARD`.
     Count { name: Bytes },
-    /// `SSCAN` from cursor 0. Older levels support only this form.
+    /// `SSCAN` from cursor 0. A cluster at an older level supports no other `SSCAN`.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `SRANDMEMBER`. Returns one member if there is no count. A negative count allows duplicates.
     Random { name: Bytes, count: Option<i64>, seed: u64 },
@@ -47,6 +47,7 @@ pub enum Combination {
     Difference,
 }
 
+// Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 commands! {
     "smembers" 2 reads [1 1 1] |args| Ok(SetCommand::Members { name: args.text()? }.into());
     "sismember" 3 reads [1 1 1] |args| {
@@ -97,9 +98,11 @@ fn parse_count_common(args: &mut Args<'_>) -> Parsed {
     let count = args.int().ok().and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| *count > 0);
     let count = count.ok_or_else(|| RedisError::new("ERR numkeys should be greater than 0"))?;
+
     let names = args.take(count);
     let names = names
         .map_err(|_| RedisError::new("ERR Number of keys can't be greater than number of args"))?;
+
     let max = if args.skip("LIMIT") { args.natural("LIMIT")? } else { 0 };
     Ok(SetCommand::CountCommon { names, max }.into())
 }

@@ -25,7 +25,7 @@ pub enum SortedCommand {
     CountRange { name: Bytes, span: SortedSpan },
     /// `ZRANGE` and its variants.
     Range(SortedRange),
-    /// `ZSCAN` from cursor 0, with scores. Older levels support only this form.
+    /// `ZSCAN` from cursor 0, with scores. A cluster at an older level supports no other `ZSCAN`.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `ZADD`. With `changes` (`CH`), the reply counts changed scores as well as new members.
     Add { name: Bytes, pairs: Vec<(f64, Bytes)>, when: ScoreWhen, changes: bool },
@@ -45,7 +45,7 @@ pub enum SortedCommand {
     Combine(SortedCombination),
 }
 
-/// See [`SortedCommand::Combine`].
+/// The arguments of [`SortedCommand::Combine`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SortedCombination {
     /// The input keys with their weights.
@@ -64,12 +64,12 @@ pub enum Aggregate {
     Max,
 }
 
-/// See [`SortedCommand::Range`].
+/// The arguments of [`SortedCommand::Range`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SortedRange {
     pub name: Bytes,
     pub span: SortedSpan,
-    /// From the highest score to the lowest.
+    /// Whether members are returned from the highest score to the lowest.
     pub reverse: bool,
     pub skip: u64,
     /// The maximum number of members to return; `None` for no limit.
@@ -83,9 +83,9 @@ pub enum SortedSpan {
     /// The first and last rank. Negative ranks count from the end.
     Ranks(i64, i64),
     Scores(Bound<f64>, Bound<f64>),
-    /// By name, among members with the same score.
+    /// A lexicographical range (`BYLEX`), for sets whose members all have the same score.
     Names(Bound<Bytes>, Bound<Bytes>),
-    /// No member.
+    /// The empty range.
     Nothing,
 }
 
@@ -98,6 +98,7 @@ pub struct ScoreWhen {
     pub less: bool,
 }
 
+// Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 commands! {
     "zcard" 2 reads [1 1 1] |args| Ok(SortedCommand::Count { name: args.text()? }.into());
     "zscore" 3 reads [1 1 1] |args| {
@@ -179,6 +180,7 @@ fn parse_rank(args: &mut Args<'_>, reverse: bool) -> Parsed {
 fn parse_combine(args: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
     let into = if stores { Some(args.text()?) } else { None };
     let mut weighted = Vec::from_iter(args.counted_names()?.into_iter().map(|name| (name, 1.0)));
+
     let mut aggregate = Aggregate::Sum;
     let mut with_scores = false;
     while let Some(option) = args.option() {
@@ -198,6 +200,7 @@ fn parse_combine(args: &mut Args<'_>, how: Combination, stores: bool) -> Parsed 
             _ => return Err(RedisError::Syntax),
         }
     }
+
     let combination = SortedCombination { weighted, how, aggregate, into, with_scores };
     Ok(SortedCommand::Combine(combination).into())
 }
@@ -214,12 +217,14 @@ fn rank_span(args: &mut Args<'_>) -> Result<SortedSpan, RedisError> {
 fn score_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
     let mut bound = || {
         let text = args.text()?;
+        // A leading `(` makes the bound exclusive.
         let excluded = text.strip_prefix(b"(");
         let number = float(excluded.unwrap_or(&text));
         let number = number.ok_or_else(|| RedisError::new("ERR min or max is not a float"))?;
         let bound = if excluded.is_some() { Bound::Excluded } else { Bound::Included };
         Ok::<_, RedisError>(bound(number))
     };
+
     let first = bound()?;
     let second = bound()?;
     Ok(if reversed { SortedSpan::Scores(second, first) } else { SortedSpan::Scores(first, second) })
@@ -230,6 +235,7 @@ fn lex_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisErro
     let first = args.text()?;
     let second = args.text()?;
     let (from, to) = if reversed { (second, first) } else { (first, second) };
+
     let bound = |text: &Bytes| match text.first() {
         Some(b'(') => Ok(Bound::Excluded(text.slice(1..))),
         Some(b'[') => Ok(Bound::Included(text.slice(1..))),
@@ -238,6 +244,7 @@ fn lex_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisErro
     };
     let begin = bound(&from)?;
     let end = bound(&to)?;
+
     // A range that starts at `+` or ends at `-` is empty.
     let is_empty = &*from == b"+" || &*to == b"-";
     Ok(if is_empty { SortedSpan::Nothing } else { SortedSpan::Names(begin, end) })
@@ -248,10 +255,13 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
     let bounds = args.take(2)?;
     let rest = args.all();
+
+    // The options follow the bounds, so look ahead at them before parsing the bounds.
     let has_option = |word: &str| rest.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
     let by_score = has_option("BYSCORE");
     let by_name = has_option("BYLEX");
     let reverse = has_option("REV");
+
     if has_option("LIMIT") && !by_score && !by_name {
         return Err(RedisError::new(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -262,6 +272,7 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
     }
+
     let mut bounds = Args::new("zrange", &bounds, 0);
     let span = match (by_score, by_name) {
         (true, true) => return Err(RedisError::Syntax),
@@ -269,6 +280,8 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
         (_, true) => lex_span(&mut bounds, reverse)?,
         _ => rank_span(&mut bounds)?,
     };
+
+    // Remove the options that were handled above, and parse `LIMIT` and `WITHSCORES`.
     let is_range_mode = |arg: &&Bytes| {
         ["BYSCORE", "BYLEX", "REV"].iter().any(|mode| arg.eq_ignore_ascii_case(mode.as_bytes()))
     };
@@ -285,6 +298,7 @@ fn parse_range_options(
 ) -> Parsed {
     let mut range = SortedRange { name, span, reverse, skip: 0, max: None, with_scores: false };
     let has_limit = !matches!(range.span, SortedSpan::Ranks(..));
+
     while let Some(option) = args.option() {
         match &*option {
             "WITHSCORES" => range.with_scores = true,
@@ -298,6 +312,7 @@ fn parse_range_options(
             _ => return Err(RedisError::Syntax),
         }
     }
+
     Ok(SortedCommand::Range(range).into())
 }
 
@@ -306,6 +321,8 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
     let mut when = ScoreWhen::default();
     let mut changes = false;
     let mut increments = false;
+
+    // Consume the leading options, in any order.
     loop {
         let flag = [
             ("NX", &mut when.absent),
@@ -322,6 +339,7 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
             None => break,
         }
     }
+
     let pairs = args.pairs().map_err(|_| RedisError::Syntax)?;
     if when.absent && when.present {
         let message = "ERR XX and NX options at the same time are not compatible";
@@ -331,12 +349,16 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
         let message = "ERR GT, LT, and/or NX options at the same time are not compatible";
         return Err(RedisError::new(message));
     }
+
     let parse_pair = |(score, member): &(Bytes, Bytes)| Some((float(score)?, member.clone()));
     let pairs: Option<Vec<_>> = pairs.iter().map(parse_pair).collect();
     let mut pairs = pairs.ok_or(RedisError::NotFloat)?;
+
     if !increments {
         return Ok(SortedCommand::Add { name, pairs, when, changes }.into());
     }
+
+    // With `INCR`, the command behaves like `ZINCRBY`.
     if pairs.len() != 1 {
         return Err(RedisError::new("ERR INCR option supports a single increment-element pair"));
     }

@@ -36,7 +36,7 @@ pub enum TextCommand {
     AddFloat { name: Bytes, by: f64 },
 }
 
-/// See [`TextCommand::Set`].
+/// The arguments of [`TextCommand::Set`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SetText {
     pub name: Bytes,
@@ -75,6 +75,7 @@ pub enum SetAnswer {
     Number,
 }
 
+// Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 commands! {
     "get" 2 reads [1 1 1] |args| Ok(TextCommand::Get { name: args.text()? }.into());
     "mget" -2 reads [1 -1 1] |args| Ok(TextCommand::GetMany { names: args.all() }.into());
@@ -129,6 +130,7 @@ fn new_set(name: Bytes, value: Bytes, end: EndChange, when: SetWhen, answer: Set
 fn parse_set(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
     let value = args.text()?;
+
     let mut end = None;
     let mut when = SetWhen::Always;
     let mut answer = SetAnswer::Done;
@@ -142,6 +144,8 @@ fn parse_set(args: &mut Args<'_>) -> Parsed {
             _ => return Err(RedisError::Syntax),
         }
     }
+
+    // As in Redis, a `SET` without an expiry option removes the key's expiry time.
     new_set(name, value, end.unwrap_or(EndChange::Remove), when, answer)
 }
 

@@ -28,7 +28,7 @@ pub struct SigningKey {
     pub ends_at: Option<UnixMs>,
 }
 
-/// The issuer that signs for a tenant.
+/// The URLs and keys with which a tenant signs its events and status lists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issuer {
     /// The `iss` claim of everything that the issuer signs.
@@ -53,7 +53,7 @@ impl Issuer {
     }
 }
 
-/// See [`crate::command::Operation::SetIssuer`].
+/// The arguments of [`crate::command::Operation::SetIssuer`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetIssuer {
     /// The issuer's tenant.
@@ -71,11 +71,13 @@ impl SetIssuer {
     /// The [`Violation`] of the first invalid field.
     pub fn check(&self) -> Result<(), Violation> {
         let Some(Issuer { url, endpoints, keys }) = &self.issuer else { return Ok(()) };
+
         check_url("url", url)?;
         if url.contains('?') {
             return Err(Violation::new("url", "has a query: leave it out"));
         }
         check_base_url("endpoints", endpoints)?;
+
         let len = keys.len();
         let max = limits::SIGNING_KEYS_MAX;
         if len > max {
@@ -89,6 +91,7 @@ impl SetIssuer {
         if keys.iter().any(|key| key.id.is_empty() || key.id.len() > limits::ID_BYTES_MAX) {
             return Err(Violation::new("key_id", "must have 1 to 256 bytes"));
         }
+
         Ok(())
     }
 }
@@ -101,20 +104,21 @@ pub(crate) fn check_url(field: &str, url: &str) -> Result<(), Violation> {
         Some(host) if host.is_empty() || host.starts_with(['/', '?']) => "names no host",
         Some(_) if url.len() > limits::URL_BYTES_MAX => "is longer than 1024 bytes",
         Some(_) if !url.bytes().all(|byte| byte.is_ascii_graphic()) => {
-            "contains a blank, or a character that must be escaped"
+            "contains a space, or a character that must be escaped"
         }
         Some(host) if host.contains('#') => "has a fragment: leave it out",
         Some(host)
             if host.split(['/', '?']).next().is_some_and(|authority| authority.contains('@')) =>
         {
-            "names a user: leave that out"
+            "contains a user name: leave it out"
         }
         Some(_) => return Ok(()),
     };
     Err(Violation::new(field, problem))
 }
 
-/// Checks that paths can be appended to a URL.
+/// Checks that `url` is valid and that a path can be appended to it: it must have neither a query
+/// nor a trailing slash.
 fn check_base_url(field: &str, url: &str) -> Result<(), Violation> {
     check_url(field, url)?;
     let problem = match url {

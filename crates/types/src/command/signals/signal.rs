@@ -1,5 +1,5 @@
-//! Events that an authorization server sends to receivers and that are not revocations, such as a
-//! changed password: events of OpenID CAEP.
+//! Signals: OpenID CAEP events other than revocations, such as a password change. An authorization
+//! server submits them, and the cluster delivers them to receivers.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::command::check::check_bytes;
 use crate::ids::{StreamId, SubjectId};
 use crate::limits;
 
-/// The prefix of an event's type, in front of its short name.
+/// The URI prefix of CAEP event types. Appending an event's short name gives its type.
 const CAEP_TYPE_PREFIX: &str = "https://schemas.openid.net/secevent/caep/event-type/";
 
 /// The supported events, and the required fields of each (OpenID CAEP 1.0 §3).
@@ -23,7 +23,8 @@ const EVENTS: &[(&str, &[&str])] = &[
     ("risk-level-change", &["principal", "current_level"]),
 ];
 
-/// Returns the type of an event (a URI) from its short name or from the type itself.
+/// Returns the type URI of an event, given its short name or its URI. Returns `None` if the event
+/// is not supported.
 #[must_use]
 pub fn event_type(event_name: &str) -> Option<Arc<str>> {
     let event_name = short_name(event_name);
@@ -48,7 +49,7 @@ pub fn event_types() -> impl Iterator<Item = String> {
     EVENTS.iter().map(|(event_name, _)| format!("{CAEP_TYPE_PREFIX}{event_name}"))
 }
 
-/// See [`crate::command::Operation::SendSignal`].
+/// An event for receivers, which [`crate::command::Operation::SendSignal`] submits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signal {
     /// The subject of the event; `None` if the event is about the stream itself.
@@ -70,10 +71,13 @@ impl Signal {
         if self.event.is_empty() || self.event.len() > limits::ID_BYTES_MAX {
             return Err(Violation::new("event", "must have 1 to 256 bytes"));
         }
+
         check_bytes("details", self.details.as_bytes(), limits::SIGNAL_BYTES_MAX)?;
         let Ok(details) = serde_json::from_str::<Map<String, Value>>(&self.details) else {
             return Err(Violation::new("details", "must be a JSON object, {\"…\":…}"));
         };
+
+        // Each CAEP event type requires certain fields in its details.
         let event_name = short_name(&self.event);
         let required =
             EVENTS.iter().find(|(event, _)| *event == event_name).map(|(_, required)| *required);
@@ -83,6 +87,7 @@ impl Signal {
             let problem = format!("must contain {name}: see {event_name} in OpenID CAEP");
             return Err(Violation::new("details", problem));
         }
+
         Ok(())
     }
 }

@@ -24,8 +24,8 @@ pub enum Delivery {
         /// Value of the header `Authorization`, if any.
         authorization: Option<Hidden>,
     },
-    /// The server calls the receiver when a session ends in which a user signed in to it: OpenID
-    /// Connect Back-Channel Logout. The stream has the same name as the client.
+    /// OpenID Connect Back-Channel Logout. The receiver is an OAuth client, whose id is also the
+    /// stream's id. The server calls the client whenever a session that used this client ends.
     Logout {
         /// `backchannel_logout_uri`.
         url: Arc<str>,
@@ -49,9 +49,9 @@ pub enum Status {
     /// Events are sent as soon as they happen.
     #[default]
     Enabled,
-    /// Events are sent later: the stream keeps its position.
+    /// Events are held back, and are sent when the stream is enabled again.
     Paused,
-    /// Events that happen before the stream is enabled again are never sent.
+    /// Events are dropped. They are not sent even if the stream is enabled again.
     Disabled,
 }
 
@@ -74,8 +74,8 @@ impl Status {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename = "Stream")]
 pub struct Stream {
-    /// The identity that created the stream. Only it may change the stream; empty if any caller
-    /// may.
+    /// The identity that created the stream, and that alone may change it. If empty, any caller may
+    /// change the stream.
     pub owner: Arc<str>,
     /// The `aud` claim of the events.
     pub audience: Arc<str>,
@@ -89,7 +89,8 @@ pub struct Stream {
     pub status: Status,
     /// The reason that was given for this status.
     pub reason: Arc<str>,
-    /// The client knows users by pairwise subjects, so logouts name only the session.
+    /// Whether the OAuth client uses pairwise subject identifiers. If so, logout tokens contain
+    /// only the session id, and no subject.
     pub pairwise: bool,
     /// Whether events identify users and tokens only in the `opaque` subject format.
     pub opaque_subjects: bool,
@@ -98,28 +99,30 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The prefix of an owner that is an OAuth client rather than an identity.
+    /// The prefix in [`Self::owner`] that marks the owner as an OAuth client rather than an
+    /// identity.
     pub const CLIENT_OWNER_PREFIX: &'static str = "client:";
-    /// The number of random bytes in the hexadecimal id of a stream that a receiver creates.
+    /// The size of the random id that a stream gets if a receiver creates it, before hex encoding.
     pub const RANDOM_ID_BYTES: usize = 16;
 
-    /// Returns whether the stream depends on its owner's permissions, because the owner rather than
-    /// an operator created or redirected it.
+    /// Returns whether the stream is subject to its owner's permissions. This is the case if the
+    /// owner, rather than an operator, created the stream or changed its push URL.
     #[must_use]
     pub fn depends_on_owner(&self, id: &StreamId) -> bool {
+        // A stream that a receiver created is recognized by its random hexadecimal id.
         let is_random = hex::decode_array::<{ Self::RANDOM_ID_BYTES }>(id.as_str()).is_some();
         !self.owner.is_empty() && (is_random || self.redirected)
     }
 }
 
-/// How far the receiver has acknowledged the events of a stream.
+/// The set of events that a stream's receiver has acknowledged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledged {
-    /// All events up to here are acknowledged.
+    /// All events up to and including this position are acknowledged.
     pub through: EventPosition,
     /// The state machine's time at the position `through`.
     pub at: UnixMs,
-    /// Later events that are also acknowledged, ascending.
+    /// Events after `through` that were acknowledged out of order, in ascending order.
     pub ahead: Vec<EventPosition>,
 }
 
@@ -149,7 +152,8 @@ impl EventPosition {
         Self { position, part: u64::MAX }
     }
 
-    /// Returns the last command whose events are all at or before this event.
+    /// Returns the position of the latest command that can have no events after `self`. This is
+    /// `self.position` if `part` is at its maximum, and otherwise the position before it.
     #[must_use]
     pub fn last_complete_command(self) -> Position {
         Position(self.position.0.saturating_sub(u64::from(self.part != u64::MAX)))
@@ -174,7 +178,7 @@ impl EventPosition {
     }
 }
 
-/// See [`crate::command::Operation::SetStream`].
+/// The arguments of [`crate::command::Operation::SetStream`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetStream {
     /// The stream's tenant.
@@ -187,7 +191,7 @@ pub struct SetStream {
     pub version: u64,
 }
 
-/// See [`crate::command::Operation::AcknowledgeEvents`].
+/// The arguments of [`crate::command::Operation::AcknowledgeEvents`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcknowledgeEvents {
     /// The stream's tenant.
@@ -208,6 +212,7 @@ impl SetStream {
         if let Some(url) = stream.delivery.url() {
             check_url("delivery.endpoint_url", url)?;
         }
+
         let texts = [&stream.audience, &stream.description, &stream.reason, &stream.owner];
         let authorization: &[u8] = match &stream.delivery {
             Delivery::Push { authorization: Some(header), .. } => &header.0,
@@ -217,6 +222,7 @@ impl SetStream {
             let problem = "contains a control character: it must fit into one header";
             return Err(Violation::new("authorization", problem));
         }
+
         let texts = texts.into_iter().chain(&stream.events).map(|text| text.len());
         let bytes = texts.sum::<usize>() + authorization.len();
         if bytes > limits::STREAM_BYTES_MAX {
@@ -224,6 +230,7 @@ impl SetStream {
             let problem = format!("has {bytes} bytes of texts: the limit is {max}");
             return Err(Violation::new("stream", problem));
         }
+
         Ok(())
     }
 }

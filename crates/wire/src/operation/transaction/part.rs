@@ -99,5 +99,5 @@ fn check_no_header(tenant: &str, request: Option<&v1::RequestName>) -> Result<()
         ("", Some(_)) => "request",
         _ => "tenant",
     };
-    Err(Violation::new(field, "is set: leave it out, since the transaction's applies"))
+    Err(Violation::new(field, "is set: leave it out, since the transaction provides it"))
 }

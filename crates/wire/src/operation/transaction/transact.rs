@@ -25,9 +25,10 @@ pub type Answer = WriteOutcome<Transacted>;
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Transacted {
-    /// Index of the first comparison that did not hold; then `otherwise` ran. `None` if all held.
+    /// The index of the first comparison that failed, in which case the `otherwise` branch ran.
+    /// `None` if all comparisons held.
     pub unmet: Option<u32>,
-    /// The results of its operations.
+    /// The result of the branch that ran.
     pub ran: BranchResult,
 }
 
@@ -48,6 +49,7 @@ pub enum BranchResult {
 /// Builds the request.
 #[must_use]
 pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
+    // There is one MAC slot per operation: first for `then`, and then for `otherwise`.
     let mut macs = header.macs_of_parts().iter();
     let mut branch = |parts: &[Part]| {
         let parts = parts
@@ -55,8 +57,10 @@ pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRe
             .map(|operation| part::encode_request(operation, macs.next().and_then(Option::as_ref)));
         parts.collect()
     };
+
     let then = branch(&transact.then);
     let otherwise = branch(&transact.otherwise);
+
     v1::TransactRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -68,6 +72,7 @@ pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRe
 
 pub(crate) fn decode_request(r: v1::TransactRequest) -> Result<Write, Violation> {
     let compare = read_list(r.compare).map_err(|violation| prefix_path("compare", violation))?;
+
     let mut part_macs = Vec::with_capacity(r.then.len() + r.otherwise.len());
     let mut branch = |name: &str, parts: Vec<v1::TransactOperation>| {
         let parts = parts.into_iter().enumerate();
@@ -79,8 +84,10 @@ pub(crate) fn decode_request(r: v1::TransactRequest) -> Result<Write, Violation>
         });
         parts.collect::<Result<Vec<_>, Violation>>()
     };
+
     let then = branch("then", r.then)?;
     let otherwise = branch("otherwise", r.otherwise)?;
+
     let command = Transact { compare, then, otherwise };
     let write = Write::new(Operation::Transact(Box::new(command)), None);
     Ok(Write { part_macs, ..write })
@@ -148,14 +155,14 @@ fn decode_part(pb: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violati
 
 /// Always fails, because a transaction needs [`encode_response_with_parts`].
 pub(crate) fn encode_response(_: Done, _: Option<&Mac>) -> Result<v1::TransactResponse, Failure> {
-    Err(internal_error("a transaction was answered without its operations"))
+    Err(internal_error("cannot encode a transaction's response without its operations"))
 }
 
-/// Builds the response to a transaction. `kinds` are the operations of the branch that ran. `macs`
-/// are those of the tokens that they issue; a refused operation has none.
+/// Builds the response to a transaction. `kinds` lists the operations of the branch that ran. For
+/// each operation, `macs` contains the MAC of the token that it issued, if any.
 ///
 /// # Errors
-/// [`Failure`] if the reply does not fit, which is a bug.
+/// Returns a [`Failure`] if the replies don't match `kinds`, which is a bug.
 pub fn encode_response_with_parts(
     position: Position,
     done: reply::Transacted,
@@ -164,9 +171,10 @@ pub fn encode_response_with_parts(
 ) -> Result<v1::TransactResponse, Failure> {
     let encode_part = |index: usize, answer, mac: Option<&Mac>| {
         let kind =
-            kinds.get(index).ok_or_else(|| internal_error("more answers than operations"))?;
+            kinds.get(index).ok_or_else(|| internal_error("more replies than operations"))?;
         part::encode_response(*kind, answer, mac)
     };
+
     let outcome = match done.ran {
         reply::TransactionRun::Through(answers) => {
             let answers = answers.into_iter().enumerate();
@@ -180,18 +188,21 @@ pub fn encode_response_with_parts(
             Outcome::Stopped(v1::TransactionStopped { operation, answer })
         }
     };
+
     let position = position.0;
     let unmet = done.unmet;
     let outcome = Some(outcome);
     Ok(v1::TransactResponse { position, unmet, outcome })
 }
 
-/// Returns why a transaction had no effect: its own refusal, or that of the operation that stopped
-/// it.
+/// Returns the refusal of the whole transaction, or of the operation that aborted it. Returns
+/// `None` if the transaction committed.
 pub(crate) fn refusal(response: &v1::TransactResponse) -> Option<&v1::Refusal> {
-    /// A superseded rotation has no refusal of its own.
+    /// A superseded rotation aborts its transaction without a refusal, so it is reported as
+    /// `SPENT`.
     static SUPERSEDED: LazyLock<v1::Refusal> =
         LazyLock::new(|| v1::Refusal { code: Code::Spent.into(), ..v1::Refusal::default() });
+
     match response.outcome.as_ref()? {
         Outcome::Done(_) => None,
         Outcome::Refusal(refusal) => Some(refusal),
@@ -210,6 +221,7 @@ pub fn decode_response(r: v1::TransactResponse) -> Result<Answer, Violation> {
     let decode_one = |answer: Option<v1::TransactAnswer>| {
         part::decode_response(check::required("answer", answer.and_then(|pb| pb.answer))?)
     };
+
     let ran = match check::required("outcome", r.outcome)? {
         Outcome::Done(done) => {
             let answers = done.answers.into_iter().map(|pb| decode_one(Some(pb)));
@@ -221,5 +233,6 @@ pub fn decode_response(r: v1::TransactResponse) -> Result<Answer, Violation> {
         }),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
     };
+
     WriteOutcome::new(r.position, ran.map(|ran| Transacted { unmet: r.unmet, ran }))
 }
