@@ -10,12 +10,12 @@ use std::rc::Rc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-/// The `nice` value of background threads: on a busy processor they get about a third of an equal
-/// share.
+/// The `nice` value of background threads. On a busy processor, such a thread gets about a third of
+/// the CPU time of a normal thread.
 #[cfg(target_os = "linux")]
 const NICE: i32 = 5;
 
-/// A low-priority thread sleeps for [`YIELD_DELAY`] after this many steps.
+/// A low-priority thread sleeps for [`YIELD_DELAY`] after this many calls of [`maybe_yield`].
 const STEPS_PER_YIELD: u32 = 4;
 const YIELD_DELAY: Duration = Duration::from_micros(200);
 
@@ -27,12 +27,13 @@ type Scheduler = Rc<dyn Fn(&str, Work)>;
 
 thread_local! {
     static SIMULATION: RefCell<Option<Scheduler>> = const { RefCell::new(None) };
-    /// Steps since this thread last yielded; `None` unless the thread has low priority.
+    /// Counts the calls of [`maybe_yield`] since this thread last slept. `None` if the thread has
+    /// normal priority.
     static STEPS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Passes every task that this thread starts from now on to `schedule` instead of spawning a
-/// thread. `schedule` must defer the task, not run it inline.
+/// Puts the current thread into simulation mode: background tasks that it starts are passed to
+/// `schedule`, and no thread is spawned. `schedule` must defer each task, not run it inline.
 pub fn simulate(schedule: impl Fn(&str, Work) + 'static) {
     SIMULATION.set(Some(Rc::new(schedule)));
 }
@@ -76,7 +77,7 @@ fn start_on(thread: Builder, name: &str, work: impl FnOnce() + Send + 'static) -
 /// # Errors
 /// If the system can't start a thread.
 pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-    debug_assert!(!is_simulated(), "{name} would wait for ever");
+    debug_assert!(!is_simulated(), "a simulation can't run the worker thread {name}");
     Builder::new().name(name.to_owned()).spawn(work)
 }
 
@@ -86,15 +87,18 @@ pub fn lower_priority() {
     if is_simulated() {
         return;
     }
+
     STEPS.set(Some(0));
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(NICE) {
-        tracing::debug!(%error, "this thread keeps its priority");
+        tracing::debug!(%error, "can't lower this thread's priority");
     }
 }
 
-/// Marks the end of a step of about 0.1 ms. A [low-priority](lower_priority) thread sleeps every
-/// few steps, because the scheduler could otherwise leave it on its core for milliseconds.
+/// Lets other threads run. Long tasks call this after about every 0.1 ms of work.
+///
+/// A [low-priority](lower_priority) thread sleeps briefly every few calls, because the OS scheduler
+/// could otherwise let it occupy its core for milliseconds. Other threads never sleep here.
 pub(crate) fn maybe_yield() {
     STEPS.set(STEPS.get().map(|steps| (steps + 1) % STEPS_PER_YIELD));
     if STEPS.get() == Some(0) {

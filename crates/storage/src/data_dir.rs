@@ -15,17 +15,21 @@
 //!                see [`crate::directory_lives`]
 //! <data>/SKIPPED only after an operator has skipped commands: their ids
 //! <data>/YIELDED while the node refuses all calls because of an older cluster: that cluster's id
-//! <data>/APPLIED how far the node has applied its log, also beyond the last checkpoint
-//! <data>/APPLYING only while a start applies the log again: the current command
+//! <data>/APPLIED the node's progress in applying its log, also beyond the last checkpoint
+//! <data>/APPLYING only while the node replays its log at startup: the current command
 //! <data>/…       the log and the state, created after the stamp
 //! ```
 //!
-//! A directory without a stamp belongs to no node. It must be empty, so that a wrong path is
-//! noticed before anything is written. The stamp is written when the node gets its id, and once
-//! more with the *incarnation*. This random number means that the node is about to take part in
-//! consensus; log and state contain it too ([`crate::ownership`]). Neither the ids nor the
-//! incarnation ever change. Each write creates a temporary file, syncs it, renames it, and syncs
-//! the directory. A crash leaves
+//! The *stamp* is the file `STAMP`, which names the cluster and the node that own the directory. A
+//! directory without a stamp must be empty, so that a wrong path is noticed before anything is
+//! written.
+//!
+//! The node writes the stamp when it gets its id. Just before it first takes part in consensus, it
+//! adds the *incarnation*: a random number that is also stored with the log and the state, and ties
+//! them to this directory ([`crate::ownership`]). Neither the ids nor the incarnation ever change.
+//!
+//! Each write creates a temporary file, fsyncs it, renames it, and fsyncs the directory. A crash
+//! leaves
 //!
 //! - before the rename: the old content, perhaps with a temporary file, which is ignored;
 //! - after the rename, before the directory is synced: the complete old or new content. The new
@@ -48,13 +52,15 @@ use crate::disk::{self, Disk, Lock};
 
 const LOCK: &str = "LOCK";
 const STAMP: &str = "STAMP";
-/// Exists during a restore from a backup.
+/// Marker file that exists during a restore from a backup.
 const RESTORE: &str = "RESTORE";
-/// Exists while the node is a learner that becomes a voter once it has caught up.
+/// Marker file that exists while the node is a learner that should become a voter once it has
+/// caught up.
 const PROMOTE: &str = "PROMOTE";
-/// Exists while the node refuses peers without TLS.
+/// Marker file that exists while the node refuses peers without TLS.
 const TLS: &str = "TLS";
-/// Exists while the node refuses all calls because of an older cluster.
+/// File that exists while the node refuses all calls because it has discovered an older cluster,
+/// which takes precedence over its own. The file contains that cluster's id.
 pub const YIELDED: &str = "YIELDED";
 /// File with the data keys of an encrypted directory.
 pub(crate) const KEYS: &str = "KEYS";
@@ -66,9 +72,10 @@ pub(crate) const LIVES: &str = "LIVES";
 pub(crate) const AUDIT: &str = "AUDIT";
 /// Subdirectory with the history of logins.
 pub const LOGINS: &str = "logins";
-/// File in [`LOGINS`] with the history's keys.
+/// File in [`LOGINS`] with the keys that encrypt the history of logins.
 pub const LOGINS_KEY: &str = "KEY";
-/// Exists in [`LOGINS`] while parts of the history may be encrypted with an earlier key.
+/// Marker file in [`LOGINS`] that exists during a key rotation, while parts of the history of
+/// logins may still be encrypted with an earlier key.
 pub const LOGINS_REKEYING: &str = "REKEYING";
 /// Names that may exist in a directory that no node has used yet.
 const ALLOWED_WITHOUT_STAMP: [&str; 16] = [
@@ -98,10 +105,11 @@ const MAGIC: [u8; 8] = *b"JETONDIR";
 pub const FORMAT: u32 = 2;
 /// The format of a directory whose files are encrypted. Older releases refuse it.
 pub const ENCRYPTED_FORMAT: u32 = 3;
+/// Size of the `STAMP` file: magic, format, cluster id, node id, incarnation and checksum.
 const STAMP_BYTES: usize = 8 + 4 + 16 + 8 + 16 + 4;
 
-/// Identifies the data that a node has stored since it first took part in consensus. Random, and
-/// never all zeros.
+/// A random id that ties a node's log and state to its data directory. The node generates it just
+/// before it first takes part in consensus. It is never all zeros, which encodes "no incarnation".
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Incarnation(pub [u8; 16]);
 
@@ -111,7 +119,7 @@ impl fmt::Debug for Incarnation {
     }
 }
 
-/// The owner of a data directory.
+/// The content of the `STAMP` file, which names the cluster and node that own a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     /// The id of the owning cluster.
@@ -123,7 +131,8 @@ pub struct Stamp {
     pub incarnation: Option<Incarnation>,
 }
 
-/// The owner that the caller expects; `None` accepts any.
+/// The cluster and node that a data directory must belong to. A field that is `None` is not
+/// checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ExpectedOwner {
     /// The cluster that a stamped directory must belong to.
@@ -198,7 +207,8 @@ pub enum DataDirError {
         /// The format of the directory.
         found: u32,
     },
-    /// The directory contains files, but no stamp.
+    /// The directory contains files, but not the `STAMP` file that identifies a Jeton data
+    /// directory.
     #[error(
         "{} is not empty and not a jeton data directory (it contains {example:?}, but no STAMP): \
          name an empty directory, or one that a node has used",
@@ -220,7 +230,7 @@ pub enum DataDirError {
         /// The directory.
         dir: PathBuf,
     },
-    /// Backups can only be restored into an empty directory.
+    /// A restore was attempted into a directory that already belongs to a node.
     #[error("{} belongs to a node already: restore into an empty directory", dir.display())]
     NotEmpty {
         /// The directory.
@@ -238,13 +248,15 @@ pub enum DataDirError {
         /// A description of the corruption.
         reason: &'static str,
     },
-    /// A node can take part in consensus only if its directory is stamped.
-    #[error("{} has no stamp: its node has no place in a cluster yet", dir.display())]
+    /// The directory has not been assigned to a cluster and node yet, so it can't get an
+    /// incarnation.
+    #[error("{} has no stamp: its node has not joined a cluster yet", dir.display())]
     Unstamped {
         /// The directory.
         dir: PathBuf,
     },
-    /// The node has taken part in consensus before, with another log.
+    /// The directory already has a different incarnation, so the node has taken part in consensus
+    /// with a different log before.
     #[error("{} was already started with another log: a node starts only once", dir.display())]
     OtherIncarnation {
         /// The directory.
@@ -268,7 +280,8 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     stamp: Mutex<Option<Stamp>>,
-    /// The stamp has, or will have, [`ENCRYPTED_FORMAT`].
+    /// Whether files may be encrypted. If so, the `STAMP` file is written with
+    /// [`ENCRYPTED_FORMAT`].
     is_encrypted: AtomicBool,
     lock: Mutex<Option<Lock>>,
 }
@@ -280,8 +293,8 @@ impl fmt::Debug for DataDir {
 }
 
 impl DataDir {
-    /// Opens and locks `path`, creating it if it is missing. From then on, only its owner can use
-    /// it.
+    /// Opens and locks the directory `path`, creating it if it is missing. Also restricts its
+    /// permissions to the user who owns it.
     ///
     /// # Errors
     /// [`DataDirError`] describes the problem and what to do. Nothing is written to a directory
@@ -294,15 +307,19 @@ impl DataDir {
         disk.create_dir_all(path).map_err(io_error("create", path))?;
         reject_foreign_files(disk.as_ref(), path)?;
         disk.make_private(path).map_err(io_error("change the permissions of", path))?;
+
         let lock_path = path.join(LOCK);
         let lock = disk.lock(&lock_path).map_err(io_error("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| DataDirError::InUse { dir: path.to_owned() })?;
+
         let (stamp, format) = read_stamp(disk.as_ref(), path)?.unzip();
         if let Some(stamp) = stamp {
             check_owner(path, stamp, expect)?;
-            // The process that wrote the stamp may have ended between the rename and this sync.
+            // The process that wrote the stamp may have crashed after the rename, before its fsync
+            // of the directory. Make the stamp durable before anything relies on it.
             disk.sync_dir(path).map_err(io_error("sync", path))?;
         }
+
         Ok(Self {
             disk,
             path: path.to_owned(),
@@ -312,7 +329,8 @@ impl DataDir {
         })
     }
 
-    /// Returns the directory's stamp, or `None` if it was never stamped.
+    /// Returns the cluster and node that own the directory, or `None` if it has not been assigned
+    /// yet.
     #[must_use]
     pub fn stamped(&self) -> Option<Stamp> {
         *self.stamp.lock()
@@ -321,8 +339,8 @@ impl DataDir {
     /// Assigns the directory to this node, durably and forever. Repeating the call changes nothing.
     ///
     /// # Errors
-    /// [`DataDirError::OtherCluster`] or [`DataDirError::OtherNode`] if it belongs to another one,
-    /// and [`DataDirError::Io`].
+    /// [`DataDirError::OtherCluster`] or [`DataDirError::OtherNode`] if the directory already has a
+    /// different owner, and [`DataDirError::Io`].
     pub fn stamp(&self, cluster: ClusterId, node: u64) -> Result<(), DataDirError> {
         let mut stamp = self.stamp.lock();
         if let Some(stamp) = *stamp {
@@ -332,15 +350,18 @@ impl DataDir {
                 ExpectedOwner { cluster: Some(cluster), node: Some(node) },
             );
         }
+
         let new = Stamp { cluster, node, incarnation: None };
         self.write(new)?;
         *stamp = Some(new);
         Ok(())
     }
 
-    /// Records, durably and forever, that the node takes part in consensus from now on, with the
-    /// log and state of this incarnation. Repeating the call changes nothing. Call it through
-    /// `ownership::claim`, which marks log and state first.
+    /// Durably adds `incarnation` to the stamp. This records forever that the node has begun to
+    /// take part in consensus. Repeating the call changes nothing.
+    ///
+    /// Call this only through `ownership::claim`, which first stores the incarnation with the log
+    /// and the state.
     ///
     /// # Errors
     /// [`DataDirError::Unstamped`], [`DataDirError::OtherIncarnation`] and [`DataDirError::Io`].
@@ -348,6 +369,7 @@ impl DataDir {
         let mut stamp = self.stamp.lock();
         let dir = || self.path.clone();
         let found = (*stamp).ok_or_else(|| DataDirError::Unstamped { dir: dir() })?;
+
         match found.incarnation {
             Some(found) if found == incarnation => Ok(()),
             Some(_) => Err(DataDirError::OtherIncarnation { dir: dir() }),
@@ -375,6 +397,8 @@ impl DataDir {
     pub(crate) fn set_encrypted(&self, is_encrypted: bool) -> Result<(), DataDirError> {
         let stamp = self.stamp.lock();
         let was_encrypted = self.is_encrypted.swap(is_encrypted, Ordering::AcqRel);
+
+        // Rewrite an existing stamp with its new format, and undo the change if that fails.
         match *stamp {
             Some(stamp) if was_encrypted != is_encrypted => self
                 .write(stamp)
@@ -383,8 +407,8 @@ impl DataDir {
         }
     }
 
-    /// Durably marks the start of a restore. The directory must be unstamped, and can't be opened
-    /// again until [`DataDir::end_restore`].
+    /// Durably records that a restore has started. The directory must not belong to a node yet, and
+    /// can't be opened again until [`DataDir::end_restore`] is called.
     ///
     /// # Errors
     /// [`DataDirError::NotEmpty`] and [`DataDirError::Io`].
@@ -392,11 +416,12 @@ impl DataDir {
         if self.stamped().is_some() {
             return Err(DataDirError::NotEmpty { dir: self.path.clone() });
         }
+
         let file = self.path.join(RESTORE);
         disk::replace(self.disk.as_ref(), &file, b"unfinished").map_err(io_error("write", &file))
     }
 
-    /// Marks the restore, durably, as finished.
+    /// Durably records that the restore has finished, so that the directory can be opened again.
     ///
     /// # Errors
     /// [`DataDirError::Io`].
@@ -406,7 +431,7 @@ impl DataDir {
         self.disk.sync_dir(&self.path).map_err(io_error("sync", &self.path))
     }
 
-    /// Whether the node becomes a voter once it has caught up.
+    /// Returns whether this learner should be promoted to a voter once it has caught up.
     ///
     /// # Errors
     /// [`DataDirError::Io`].
@@ -441,8 +466,8 @@ impl DataDir {
         self.set_marker(TLS, b"of all peers", required)
     }
 
-    /// Durably records that the node refuses all calls in favour of the `older` cluster. `None`
-    /// clears the record.
+    /// Durably records that the node refuses all calls because the cluster `older` takes precedence
+    /// over its own. `None` removes the record.
     ///
     /// # Errors
     /// [`DataDirError::Io`].
@@ -460,11 +485,13 @@ impl DataDir {
         if self.disk.exists(&file).map_err(io_error("look for", &file))? == should_exist {
             return Ok(());
         }
+
         let _guard = self.write_guard().map_err(io_error("write", &file))?;
         if should_exist {
             let written = disk::replace(self.disk.as_ref(), &file, text);
             return written.map_err(io_error("write", &file));
         }
+
         self.disk.remove(&file).map_err(io_error("remove", &file))?;
         self.disk.sync_dir(&self.path).map_err(io_error("sync", &self.path))
     }
@@ -476,9 +503,9 @@ impl DataDir {
         disk::replace(self.disk.as_ref(), &file, &bytes).map_err(io_error("write", &file))
     }
 
-    /// Releases the lock after any running write, so that another process can open the directory.
-    /// Later writes through this handle fail, for example from the task of a connection that is
-    /// still open.
+    /// Waits for any write in progress, and then releases the lock, so that another process can
+    /// open the directory. Tasks that outlive the node, such as those of open connections, may
+    /// still have this handle; their writes fail from now on.
     pub fn release(&self) {
         self.lock.lock().take();
     }
@@ -522,6 +549,7 @@ fn check_owner(dir: &Path, stamp: Stamp, expect: ExpectedOwner) -> Result<(), Da
     }
 }
 
+/// Fails if `dir` holds an unfinished restore, or has unknown files and no stamp.
 fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     let names = disk.list(dir).map_err(io_error("list", dir))?;
     if names.iter().any(|name| name == RESTORE) {
@@ -530,6 +558,7 @@ fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError>
     if names.iter().any(|name| name == STAMP) {
         return Ok(());
     }
+
     match names.into_iter().find(|name| !ALLOWED_WITHOUT_STAMP.contains(&name.as_str())) {
         Some(example) => Err(DataDirError::NotJeton { dir: dir.to_owned(), example }),
         None => Ok(()),
@@ -541,6 +570,7 @@ fn read_stamp(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stamp, u32)>, DataD
     if !disk.exists(&file).map_err(io_error("look for", &file))? {
         return Ok(None);
     }
+
     let bytes =
         disk.open(&file).and_then(|file| file.read_all()).map_err(io_error("read", &file))?;
     decode(&bytes, dir).map(Some)
@@ -557,9 +587,10 @@ fn encode(stamp: Stamp, format: u32) -> Vec<u8> {
     bytes
 }
 
-/// Returns the stamp and its format. In every format, the file starts with the magic and the
-/// version, and ends with the checksum of everything before it. So a newer format can be
-/// distinguished from damage.
+/// Decodes a `STAMP` file, and returns the stamp and its format version.
+///
+/// In every format, the file starts with the magic and the version, and ends with the checksum of
+/// everything before it. That lets this release distinguish a newer format from corruption.
 fn decode(bytes: &[u8], dir: &Path) -> Result<(Stamp, u32), DataDirError> {
     let damaged = |reason| DataDirError::DamagedStamp { file: dir.join(STAMP), reason };
     let (body, crc) =
@@ -567,9 +598,10 @@ fn decode(bytes: &[u8], dir: &Path) -> Result<(Stamp, u32), DataDirError> {
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
         return Err(damaged("the stamp's checksum does not match"));
     }
+
     let rest = body
         .strip_prefix(&MAGIC)
-        .ok_or_else(|| damaged("the stamp does not start as a stamp does"))?;
+        .ok_or_else(|| damaged("the stamp's magic bytes are invalid"))?;
     let (format, rest) =
         rest.split_first_chunk::<4>().ok_or_else(|| damaged("the stamp has no format version"))?;
     let format = u32::from_le_bytes(*format);
@@ -581,6 +613,7 @@ fn decode(bytes: &[u8], dir: &Path) -> Result<(Stamp, u32), DataDirError> {
         }
         found => return Err(DataDirError::NewerFormat { dir: dir.to_owned(), found }),
     }
+
     let (cluster, rest) =
         rest.split_first_chunk::<16>().ok_or_else(|| damaged("the stamp has no cluster id"))?;
     let (node, rest) =

@@ -1,10 +1,11 @@
 //! The boot history of a data directory. It lets a node and its peers distinguish the node's
 //! directory from an old copy.
 //!
-//! Each start draws a random *boot id*, which files and peer messages call a *life*. The node
-//! appends it to `<data>/LIVES` before reporting it to any peer. Each member stores the latest boot
-//! id that it has seen from every peer. A directory whose history contains that id descends from
-//! that boot. An older copy never contains it, however often the copy is started.
+//! At each start, the node generates a random *boot id*, which files and peer messages call a
+//! *life*. The node appends it to `<data>/LIVES` before reporting it to any peer. Each member
+//! stores the latest boot id that it has seen from every peer. The peer's real directory has that
+//! id in its history. A copy that was made before that boot never has it, however often the copy is
+//! started.
 //!
 //! | a crash after | leaves |
 //! |---|---|
@@ -22,8 +23,8 @@ use crate::disk;
 
 const MAGIC: [u8; 8] = *b"JETONLIV";
 const FORMAT: u32 = 1;
-/// Maximum number of stored boot ids. A member that misses this many restarts of a peer treats the
-/// peer's directory as a copy.
+/// Maximum number of stored boot ids. If a member misses this many restarts of a peer, the last id
+/// that it saw has left the peer's history, and it mistakes the peer's directory for an old copy.
 const BOOT_IDS_MAX: usize = 1024;
 /// Encoded size of a peer's node id, incarnation and latest boot id.
 const PEER_BYTES: usize = 8 + 16 + 8;
@@ -58,6 +59,8 @@ impl BootHistory {
             history.boot_ids.remove(0);
         }
         history.boot_ids.push(boot_id);
+
+        // A full disk must not prevent the start, so keep the previous boot id in that case.
         match history.write(dir) {
             Err(error) if disk::is_full(&error) => Ok(previous.unwrap_or(history)),
             written => written.map(|()| history),
@@ -80,6 +83,7 @@ impl BootHistory {
             bytes.extend_from_slice(&peer.boot_id.to_le_bytes());
         }
         bytes.extend_from_slice(&crc32fast::hash(&bytes).to_le_bytes());
+
         let _guard = dir.write_guard()?;
         disk::replace(dir.disk().as_ref(), &dir.path().join(LIVES), &bytes)
     }
@@ -90,6 +94,7 @@ fn read(dir: &DataDir) -> io::Result<Option<BootHistory>> {
     if !dir.disk().exists(&file)? {
         return Ok(None);
     }
+
     let bytes = dir.disk().open(&file)?.read_all()?;
     let history = decode(&bytes).ok_or_else(|| {
         let message = format!(
@@ -107,11 +112,14 @@ fn decode(bytes: &[u8]) -> Option<BootHistory> {
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
         return None;
     }
+
     let rest = body.strip_prefix(&MAGIC)?.strip_prefix(&FORMAT.to_le_bytes())?;
     let (count, rest) = rest.split_first_chunk::<8>()?;
     let count = usize::try_from(u64::from_le_bytes(*count)).ok()?;
     let (boot_ids, rest) = rest.split_at_checked(count.checked_mul(8)?)?;
     let boot_ids = boot_ids.as_chunks::<8>().0;
+
+    // The rest of the file must consist of whole peer entries.
     let peers = rest.as_chunks::<PEER_BYTES>();
     let (peers, []) = peers else { return None };
     let peers = peers.iter().map(|bytes| {
@@ -123,6 +131,7 @@ fn decode(bytes: &[u8]) -> Option<BootHistory> {
             PeerBoot { incarnation: Incarnation(*incarnation), boot_id },
         ))
     });
+
     let boot_ids = boot_ids.iter().map(|boot_id| u64::from_le_bytes(*boot_id)).collect();
     Some(BootHistory { boot_ids, peers: peers.collect::<Option<_>>()? })
 }
@@ -149,6 +158,7 @@ mod tests {
             let mut history = BootHistory::record_boot(&dir, boot_id).unwrap();
             assert_eq!(history.boot_ids, (1..=boot_id).collect::<Vec<_>>());
             assert_eq!(history.peers.get(&2), (boot_id > 1).then_some(&peer));
+
             history.peers.insert(2, peer);
             history.write(&dir).unwrap();
             drop(dir);
@@ -161,6 +171,7 @@ mod tests {
         let disk = MemDisk::new();
         let dir = open(&disk);
         let first = BootHistory::record_boot(&dir, 1).unwrap();
+
         disk.limit(Some(0));
         assert_eq!(BootHistory::record_boot(&dir, 2).unwrap(), first);
         disk.limit(None);
@@ -184,8 +195,11 @@ mod tests {
         let stopped = open(&disk);
         let mut late = BootHistory::record_boot(&stopped, 1).unwrap();
         stopped.release();
+
         let next = open(&disk);
         let history = BootHistory::record_boot(&next, 2).unwrap();
+
+        // A late write through the old handle must not overwrite the new history.
         late.peers.insert(2, PeerBoot { incarnation: Incarnation([8; 16]), boot_id: 5 });
         late.write(&stopped).unwrap_err();
         assert_eq!(read(&next).unwrap(), Some(history));

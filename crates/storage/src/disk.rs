@@ -1,15 +1,15 @@
 //! The interface between storage and the disk: the only way to read or write a file.
 //!
-//! It promises no more than POSIX does:
+//! The interface guarantees no more than POSIX does:
 //!
 //! - written bytes are durable after [`DiskFile::sync`] of that file, not before;
 //! - a new, renamed or removed name is durable after [`Disk::sync_dir`] of its directory;
 //! - unsynced changes may survive a crash completely, partly (by sectors) or not at all.
 //!
 //! [`RealDisk`] uses the operating system. [`MemDisk`] is for tests and simulation: it can lose
-//! exactly what a real disk may lose, flip bits, fail syncs, fill up, and stop after any number of
-//! calls. [`EncryptedDisk`](crate::encryption::EncryptedDisk) encrypts what it passes on to one of
-//! them.
+//! exactly what a real disk may lose, flip bits, fail fsyncs, fill up, and stop after any number of
+//! calls. [`EncryptedDisk`](crate::encryption::EncryptedDisk) wraps either disk and encrypts its
+//! files.
 
 mod mem;
 mod real;
@@ -23,12 +23,14 @@ pub use mem::{Loss, MemDisk};
 pub use real::RealDisk;
 
 /// Writers of large files fsync after this many bytes. An fsync of the write-ahead log may have to
-/// wait for all earlier writes to the disk, which would delay requests.
+/// wait for all earlier writes to the disk, so a large backlog of unsynced data would delay
+/// requests.
 pub(crate) const UNSYNCED_BYTES_MAX: u64 = 512 << 10;
 
 /// File system operations on paths. They return a plain `io::Result`; the caller adds context.
 pub trait Disk: Any + fmt::Debug + Send + Sync {
-    /// Creates a directory and its missing parents, durably. It may exist already.
+    /// Durably creates a directory and its missing parents. Succeeds if the directory exists
+    /// already.
     ///
     /// # Errors
     /// The operating system's error.
@@ -57,10 +59,10 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
     /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound` if there is none, and the operating system's errors.
+    /// `NotFound` if the file doesn't exist, and the operating system's errors.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Opens an existing file for reading only. The caller may lack permission to write it.
+    /// Opens an existing file for reading only, which also works without write permission.
     ///
     /// # Errors
     /// As [`Disk::open`].
@@ -107,9 +109,11 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
     /// The operating system's error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a file that no other program reads. This may be slower than [`Disk::remove`]: a
-    /// large file is freed incrementally, because freeing blocks can stall every fsync on the file
-    /// system.
+    /// Removes a possibly large file without stalling other writers. No other program may be
+    /// reading the file.
+    ///
+    /// Freeing many blocks at once can stall every fsync on the file system. This method frees them
+    /// in steps, so it may be slower than [`Disk::remove`].
     ///
     /// # Errors
     /// The operating system's error.
@@ -136,8 +140,9 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
     /// The operating system's error.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 
-    /// Takes an exclusive lock on the file `path`, creating it, without waiting. Returns `None` if
-    /// the lock is taken. It is released when it is dropped or the process ends.
+    /// Tries to lock the file `path` exclusively, and creates the file if it is missing. Returns
+    /// `None` without waiting if the file is already locked. The lock is released when the returned
+    /// guard is dropped or the process exits.
     ///
     /// # Errors
     /// The operating system's error.
@@ -182,7 +187,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Truncates the file, or extends it with zeros that may be sparse.
     ///
     /// # Errors
-    /// The operating system's error. `Unsupported` by default, as for a pipe.
+    /// The operating system's error. The default implementation returns `Unsupported`, which suits
+    /// files that can't be resized, such as pipes.
     fn set_len(&self, _len: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -191,7 +197,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// space and change no metadata, which makes an fsync a third cheaper.
     ///
     /// # Errors
-    /// `StorageFull`, and the operating system's errors. `Unsupported` by default, as for a pipe.
+    /// `StorageFull`, and the operating system's errors. The default implementation returns
+    /// `Unsupported`, which suits files that can't be resized, such as pipes.
     fn preallocate(&self, _len: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -199,7 +206,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Fills all of `buffer` from `offset`.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the file ends before, and the operating system's errors.
+    /// `UnexpectedEof` if the file is too short to fill `buffer`, and the operating system's
+    /// errors.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let mut bytes_read = 0;
         while bytes_read < buffer.len() {
@@ -238,7 +246,7 @@ impl fmt::Debug for Lock {
 /// and would use up the space that small writes need.
 ///
 /// # Errors
-/// `StorageFull`, with both sizes.
+/// `StorageFull`, with the required and the available size in its message.
 pub fn check_free_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<()> {
     match disk.free_bytes(dir) {
         Ok(free) if free < bytes => {
@@ -246,7 +254,7 @@ pub fn check_free_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<(
                 format!("it takes {} MiB, {} MiB are free", bytes.div_ceil(1 << 20), free >> 20);
             Err(io::Error::new(io::ErrorKind::StorageFull, message))
         }
-        // If the free space is unknown, there may be enough.
+        // If the free space can't be determined, let the caller try the write.
         _ => Ok(()),
     }
 }
@@ -285,6 +293,7 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.set_len(0)?;
     file.write_at(bytes, 0)?;
     file.sync()?;
+
     disk.rename(tmp, path)?;
     disk.sync_dir(path.parent().unwrap_or(Path::new(".")))
 }

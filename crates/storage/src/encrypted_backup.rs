@@ -1,15 +1,15 @@
 //! Authenticated encryption of files with a passphrase, used for backups.
 //!
 //! ```text
-//!   magic 8 ‖ version u16 ‖ cost u8 ‖ salt 32      in clear, bound into the keys
+//!   magic 8 ‖ version u16 ‖ cost u8 ‖ salt 32      plaintext, input to the key derivation
 //!   commitment 32 ‖ crc u32                        shows whether the passphrase is correct
 //!   frames: 64 KiB each, the last one 0 to 64 KiB, each followed by a tag of 16 bytes
 //! ```
 //!
 //! Numbers are big endian. The keys are derived in two steps:
 //! - scrypt (RFC 7914; N = 2^cost, r = 8, p = 1) derives a secret from passphrase and salt.
-//! - HKDF-SHA256 (RFC 5869) derives from it the key, a nonce prefix and the commitment. Its info is
-//!   everything before the commitment.
+//! - HKDF-SHA256 (RFC 5869) derives the key, a nonce prefix and the commitment from that secret.
+//!   Its `info` input includes all header bytes before the commitment.
 //!
 //! The salt is random for each file, so each file has its own key. The frames follow the STREAM
 //! construction (Hoang, Reyhanitabar, Rogaway, Vizár 2015) over XChaCha20-Poly1305. Each nonce
@@ -17,7 +17,8 @@
 //! dropped or taken from another file can't be decrypted, and truncating a file is noticed.
 //! XChaCha20-Poly1305 alone does not prove which key was used; the commitment does.
 //!
-//! The salt may begin with the [`KeyId`] of the passphrase. Older releases ignore that.
+//! The salt may begin with the [`KeyId`] of the passphrase. Older releases treat the id as ordinary
+//! salt.
 //!
 //! A frame is authenticated before any byte of it is used, and each frame can be decrypted alone.
 //! So [`SealedFile`] supports reads at any offset. This module never interprets the content.
@@ -39,15 +40,15 @@ pub use key_id::KeyId;
 
 const MAGIC: [u8; 8] = *b"jetonenc";
 const VERSION: u16 = 1;
-/// Bytes of the header that the keys depend on.
+/// Size of the header fields that are input to the key derivation: magic, version, cost and salt.
 const BOUND_BYTES: usize = 8 + 2 + 1 + 32;
-/// Bytes before the first frame.
+/// Size of the whole header: the key derivation's input, the key commitment and a checksum.
 pub const HEADER_BYTES: usize = BOUND_BYTES + 32 + 4;
 /// Plaintext bytes of a frame.
 const FRAME_BYTES: usize = 64 * 1024;
 const TAG_BYTES: usize = 16;
 const SEALED_FRAME_BYTES: u64 = (FRAME_BYTES + TAG_BYTES) as u64;
-/// Highest cost that is accepted when reading: 256 MiB of memory, and about a second.
+/// The highest scrypt cost that a reader accepts. It needs 256 MiB of memory, and about a second.
 const COST_MAX: u8 = 18;
 
 /// The passphrase of an encrypted file. Not printable, and erased from memory when dropped.
@@ -74,7 +75,8 @@ impl fmt::Debug for Passphrase {
 pub struct Cost(pub u8);
 
 impl Default for Cost {
-    /// 128 MiB of memory, and some tenths of a second.
+    /// Returns a cost at which one key derivation takes 128 MiB of memory, and some tenths of a
+    /// second.
     fn default() -> Self {
         Self(17)
     }
@@ -105,7 +107,7 @@ pub enum SealedError {
         /// The cost in the header: 2^cost KiB.
         cost: u8,
     },
-    /// The header is intact, but belongs to another passphrase.
+    /// The header is intact, but the file was encrypted with a different passphrase.
     #[error("the passphrase is wrong")]
     Passphrase,
     /// The file is too short to be a complete encrypted file.
@@ -132,6 +134,8 @@ pub enum SealedError {
 /// The cipher of one file.
 struct StreamCipher {
     frames: StreamBE32<XChaCha20Poly1305>,
+    /// A value that is derived together with the key. It matches the one in the header only if the
+    /// passphrase is correct.
     commitment: [u8; 32],
 }
 
@@ -146,12 +150,15 @@ impl StreamCipher {
         if version != VERSION {
             return Err(SealedError::Newer { version });
         }
+
+        // Byte 10 is the scrypt cost. Check it first, or a forged header could exhaust the memory.
         let mut bound = [0; BOUND_BYTES];
         bound.copy_from_slice(&body[..BOUND_BYTES]);
         let cost = bound[10];
         if cost == 0 || cost > COST_MAX {
             return Err(SealedError::TooCostly { cost });
         }
+
         let stream = Self::derive(passphrase, &bound)?;
         if stream.commitment != body[BOUND_BYTES..] {
             return Err(SealedError::Passphrase);
@@ -159,13 +166,16 @@ impl StreamCipher {
         Ok(stream)
     }
 
-    /// Derives the keys; `bound` is the beginning of the header.
+    /// Derives a file's cipher from the passphrase and `kdf_header`, which holds the magic,
+    /// version, cost and salt.
     fn derive(passphrase: &Passphrase, bound: &[u8; BOUND_BYTES]) -> io::Result<Self> {
         let cost = bound[10];
         let salt = &bound[11..];
         let params = scrypt::Params::new(cost, 8, 1, 32).map_err(cipher_error)?;
         let mut secret = Zeroizing::new([0; 32]);
         scrypt::scrypt(&passphrase.0, salt, &params, &mut *secret).map_err(cipher_error)?;
+
+        // Expand the secret into the key (32 bytes), the nonce prefix (19) and the commitment (32).
         let mut keys = Zeroizing::new([0; 32 + 19 + 32]);
         let info: [&[u8]; 2] = [b"jeton/sealed/1", bound];
         Hkdf::<Sha256>::new(None, &*secret)
@@ -184,7 +194,7 @@ fn cipher_error(error: impl fmt::Display) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-/// Encrypts data into a file, in order.
+/// Writes an encrypted file sequentially, frame by frame.
 pub struct SealedWriter {
     file: Arc<dyn DiskFile>,
     stream: StreamCipher,
@@ -192,8 +202,8 @@ pub struct SealedWriter {
     frame: u32,
     /// File offset of the next frame.
     offset: u64,
-    /// Plaintext that is not in a frame yet. A full frame stays here until more bytes follow,
-    /// because only then is it known not to be the last.
+    /// Plaintext that has not been encrypted yet. The last frame is encrypted differently, so a
+    /// full frame is buffered until more bytes show that it is not the last one.
     pending: Zeroizing<Vec<u8>>,
 }
 
@@ -211,15 +221,18 @@ impl SealedWriter {
         if cost.0 > COST_MAX {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         let mut bound = [0; BOUND_BYTES];
         bound[..8].copy_from_slice(&MAGIC);
         bound[8..10].copy_from_slice(&VERSION.to_be_bytes());
         bound[10] = cost.0;
         bound[11..].copy_from_slice(&salt);
+
         let stream = StreamCipher::derive(passphrase, &bound)?;
         let mut header = [&bound[..], &stream.commitment].concat();
         header.extend_from_slice(&crc32fast::hash(&header).to_be_bytes());
         file.write_at(&header, 0)?;
+
         let pending = Zeroizing::new(Vec::with_capacity(FRAME_BYTES));
         Ok(Self { file, stream, frame: 0, offset: HEADER_BYTES as u64, pending })
     }
@@ -249,9 +262,11 @@ impl SealedWriter {
         self.seal(true)
     }
 
+    /// Encrypts the pending plaintext as the next frame, and writes it.
     fn seal(&mut self, is_last: bool) -> io::Result<()> {
         let sealed = self.stream.frames.encrypt(self.frame, is_last, self.pending.as_slice());
         let sealed = sealed.map_err(|_| io::Error::other("a frame can't be encrypted"))?;
+
         self.file.write_at(&sealed, self.offset)?;
         self.offset += sealed.len() as u64;
         self.pending.clear();
@@ -270,7 +285,8 @@ pub fn starts_sealed(bytes: &[u8]) -> bool {
 /// Checks a passphrase against the first bytes of an encrypted file.
 ///
 /// # Errors
-/// [`SealedError::Passphrase`] if it is wrong; other errors if the bytes are not a header.
+/// [`SealedError::Passphrase`] if the passphrase is wrong; other errors if `prefix` doesn't start
+/// with a valid header.
 pub fn check_passphrase(prefix: &[u8], passphrase: &Passphrase) -> Result<(), SealedError> {
     let header = prefix.first_chunk().ok_or(SealedError::Short { bytes: prefix.len() as u64 })?;
     StreamCipher::open(header, passphrase).map(drop)
@@ -307,8 +323,8 @@ impl fmt::Debug for SealedFile {
 }
 
 impl SealedFile {
-    /// Opens the file and decrypts its last frame. This detects truncation; other damage is
-    /// detected when it is read.
+    /// Opens an encrypted file, and decrypts its last frame to detect truncation. Corruption of any
+    /// other frame is detected only when that frame is read.
     ///
     /// # Errors
     /// [`SealedError`].
@@ -316,6 +332,7 @@ impl SealedFile {
         if !is_sealed(file.as_ref())? {
             return Err(SealedError::NotSealed);
         }
+
         let bytes = file.len()?;
         let short = SealedError::Short { bytes };
         let mut header = [0; HEADER_BYTES];
@@ -324,12 +341,16 @@ impl SealedFile {
         }
         file.read_exact_at(&mut header, 0)?;
         let stream = StreamCipher::open(&header, passphrase)?;
+
+        // A partial last frame must at least contain its tag.
         let sealed = bytes - HEADER_BYTES as u64;
         let rest = sealed % SEALED_FRAME_BYTES;
         if (1..TAG_BYTES as u64).contains(&rest) {
             return Err(short);
         }
         let frames = u32::try_from(sealed.div_ceil(SEALED_FRAME_BYTES)).map_err(|_| short)?;
+
+        // If the file was truncated, its last frame was not encrypted as the last one, and fails.
         let opened = Self { file, stream, bytes, frames, cached_frame: Mutex::new(None) };
         opened.frame(frames - 1)?;
         Ok(opened)
@@ -341,6 +362,7 @@ impl SealedFile {
         let to = self.bytes.min(from + SEALED_FRAME_BYTES);
         let mut sealed = vec![0; usize::try_from(to - from).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut sealed, from)?;
+
         let is_last = frame + 1 == self.frames;
         let opened = self.stream.frames.decrypt(frame, is_last, sealed.as_slice());
         opened.map(Zeroizing::new).map_err(|_| SealedError::Frame { from, to, bytes: self.bytes })
@@ -354,6 +376,7 @@ impl DiskFile for SealedFile {
         let Some(frame) = u32::try_from(frame).ok().filter(|frame| *frame < self.frames) else {
             return Ok(0);
         };
+
         let mut cached_frame = self.cached_frame.lock();
         let plaintext = match &mut *cached_frame {
             Some((number, plaintext)) if *number == frame => plaintext,
@@ -365,6 +388,7 @@ impl DiskFile for SealedFile {
                 &mut stale.insert((frame, plaintext)).1
             }
         };
+
         let from = (offset % FRAME_BYTES as u64) as usize;
         let rest = plaintext.get(from..).unwrap_or_default();
         let count = rest.len().min(buffer.len());

@@ -11,29 +11,29 @@
 //! the audit log, after `KEYS` is written. `STAMP`, `LIVES`, `INIT`, `OWNER` and marker files stay
 //! in plaintext: they contain only node ids and addresses.
 //!
-//! Anyone with write access to the disk can create plaintext files, so they are refused once `KEYS`
-//! holds the proof that all files were encrypted. Such an attacker can also remove `KEYS`, which
-//! makes the directory look as if encryption were just being enabled. Only
-//! [`OperatorKeys::required`] prevents that.
+//! An attacker with write access to the disk can forge plaintext files. So once all files are
+//! encrypted, the node adds a marker to `KEYS`, called the *proof*, and refuses plaintext files
+//! from then on. The attacker can also remove `KEYS`, which makes the directory look as if
+//! encryption were just being enabled. Only [`OperatorKeys::required`] protects against that.
 //!
 //! # What a crash leaves, step by step
 //!
 //! | encryption is turned on | a crash after it leaves | the next start |
 //! |---|---|---|
-//! | `KEYS` is written, with a new data key | nothing else that is new | continues |
-//! | `STAMP` gets [format 3](crate::data_dir::ENCRYPTED_FORMAT) | the same | continues |
+//! | `KEYS` is written, with a new data key | only plaintext files | continues |
+//! | `STAMP` gets [format 3](crate::data_dir::ENCRYPTED_FORMAT) | plaintext files | continues |
 //! | new files are encrypted, old ones removed | files of both kinds | continues |
-//! | `KEYS` is written with the proof | either `KEYS` | continues |
+//! | `KEYS` is written with the proof | old or new `KEYS` | continues |
 //!
 //! | the operator's key is rotated | a crash after it leaves | the next start |
 //! |---|---|---|
-//! | `KEYS` is written under it, with one more data key | `KEYS` under either key | needs both |
-//! | new files are encrypted with that, old ones removed | files of both | needs the new one |
-//! | `KEYS` is written without the earlier data keys | either `KEYS` | needs the new one |
+//! | `KEYS` gets the new key and one more data key | `KEYS` under either key | needs both |
+//! | new files use the new data key, old ones are removed | mixed files | needs the new key |
+//! | `KEYS` is written without the earlier data keys | old or new `KEYS` | needs the new key |
 //!
 //! | encryption is turned off | a crash after it leaves | the next start |
 //! |---|---|---|
-//! | `KEYS` is written without the proof | either `KEYS` | needs the key |
+//! | `KEYS` is written without the proof | old or new `KEYS` | needs the key |
 //! | new files are plaintext, old ones are removed | files of both kinds | needs the key |
 //! | `STAMP` gets format 2 | `KEYS`, which nothing needs | removes it, with the key |
 //! | `KEYS` is removed | a plaintext directory | needs no key |
@@ -84,8 +84,8 @@ pub struct OperatorKeys {
 }
 
 impl Default for OperatorKeys {
-    /// Returns an empty key set. Keys should be random; the 16 MiB scrypt cost slows down guessing
-    /// a weak one.
+    /// Returns a configuration without keys. Its scrypt cost is moderate (16 MiB), because operator
+    /// keys should be random; it only slows down guessing in case a key is weak.
     fn default() -> Self {
         Self { current: None, earlier: Vec::new(), required: false, cost: Cost(14) }
     }
@@ -101,8 +101,9 @@ impl OperatorKeys {
 /// A source of random seeds.
 pub type SeedSource<'d> = &'d dyn Fn() -> io::Result<[u8; 32]>;
 
-/// Returns the disk for the log and the state in `dir`. Depending on `operator`, this starts to
-/// encrypt the directory, to rotate its keys, or to decrypt it.
+/// Returns the disk through which the log and the state must access `dir`. If the configured keys
+/// in `operator` differ from the directory's current encryption, this also starts to encrypt the
+/// directory, to rotate its keys, or to decrypt it.
 ///
 /// # Errors
 /// Returns an [`EncryptionError`] whose message describes the remedy.
@@ -114,11 +115,14 @@ pub fn open(
     let stored = KeysFile::read(dir, operator)?;
     let had_proof = stored.as_ref().is_some_and(|(file, _)| file.has_proof);
     let plaintext = check_plaintext_files(dir, operator, had_proof)?;
-    // While encryption is being turned off, `KEYS` stays under its existing key.
+
+    // Choose the operator key that encrypts `KEYS`. While encryption is being turned off, that is
+    // the key that has opened it. Without any key, the directory is plaintext and stays so.
     let Some(wrapping_key) = operator.current.as_ref().or(stored.as_ref().map(|(_, key)| *key))
     else {
         return Ok(Arc::clone(dir.disk()));
     };
+
     let encrypts = operator.current.is_some();
     if let Some(file) = plaintext.as_ref().filter(|_| encrypts) {
         tracing::warn!(
@@ -127,6 +131,9 @@ pub fn open(
              turned on: set encryption_required afterwards"
         );
     }
+
+    // Update `KEYS`. A new operator key gets a new data key. An empty directory counts as fully
+    // encrypted from the start.
     let is_empty = stored.is_none() && plaintext.is_none() && files::data_subdirs(dir)?.is_empty();
     let needs_new_key = stored.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, wrapping_key));
     let keys = stored.map_or_else(Vec::new, |(file, _)| file.keys);
@@ -141,6 +148,7 @@ pub fn open(
     if encrypts {
         dir.set_encrypted(true)?;
     }
+
     let keys_are_final = file.has_proof && file.keys.len() == 1;
     let keyring = Arc::new(Keyring::new(file.keys, encrypts, random));
     if refuses_plaintext(operator, had_proof || is_empty) {
@@ -149,6 +157,8 @@ pub fn open(
     let change =
         KeyChange::begin(Arc::clone(dir), operator.clone(), Arc::clone(&keyring), keys_are_final)?;
     let disk = EncryptedDisk::new(Arc::clone(dir.disk()), keyring).with_change(change);
+
+    // The log and the state replace their own files over time, but nothing else rewrites `AUDIT`.
     let audit = dir.path().join(AUDIT);
     replace_outdated(&disk, &audit).map_err(io_error("encrypt", &audit))?;
     Ok(Arc::new(disk))
@@ -159,8 +169,9 @@ fn refuses_plaintext(operator: &OperatorKeys, has_proof: bool) -> bool {
     operator.required || (has_proof && operator.current.is_some())
 }
 
-/// Returns a plaintext file if there is one, or fails if plaintext is refused. This must run before
-/// any change, because the log and the state would treat such files as corrupt and remove some.
+/// Returns the path of a plaintext file if there is one, or fails if plaintext is not allowed. This
+/// must run before the directory is changed: the log and the state would mistake refused plaintext
+/// files for corrupt ones, and remove some of them.
 fn check_plaintext_files(
     dir: &DataDir,
     operator: &OperatorKeys,
@@ -186,8 +197,8 @@ fn replace_outdated(disk: &EncryptedDisk, path: &Path) -> io::Result<()> {
     disk::replace(disk, path, &content)
 }
 
-/// Returns a disk on which copies of the log and the state in `dir` can be read and changed.
-/// Changes nothing in `dir`.
+/// Returns a disk with the data keys of `dir`, for reading and changing copies of its log and
+/// state. Unlike [`open`], this changes nothing in `dir`.
 ///
 /// # Errors
 /// Returns an [`EncryptionError`] whose message describes the remedy.
@@ -200,9 +211,12 @@ pub fn open_copies(
     let stored = KeysFile::read(dir, operator)?.map(|(file, _)| file);
     let has_proof = stored.as_ref().is_some_and(|file| file.has_proof);
     check_plaintext_files(dir, operator, has_proof)?;
+
     if stored.is_none() && !operator.required {
         return Ok(inner);
     }
+
+    // `true` encrypts the files that are written to the copies.
     let keyring =
         Keyring::new(stored.map_or_else(Vec::new, |file| file.keys), true, seeded_random(seed)?);
     if refuses_plaintext(operator, has_proof) {

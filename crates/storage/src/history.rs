@@ -7,9 +7,9 @@
 //! ```
 //!
 //! A database that is corrupt or times out is removed, and recreated a minute later under a new
-//! name. After a transient error, such as a full disk or too many open files, it is retried.
-//! Nothing else depends on these files. Overwritten values stay on disk until [`History::compact`]
-//! copies the database.
+//! name. After a transient error, such as a full disk or too many open files, the database is kept
+//! and tried again. Nothing but the history depends on these files. Overwritten values stay on disk
+//! until [`History::compact`] copies the database.
 //!
 //! A crash loses at most the last half second. A crash during a rollover may leave a new empty
 //! database, or the oldest database with some of its files missing. The next rollover or start
@@ -38,31 +38,33 @@ const MAINTENANCE_INTERVAL: DurationMs = DurationMs::from_secs(60);
 const REWRITE_BATCH_PREFIXES: usize = 64;
 /// A database counts as failed if a call takes longer than this.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Key of the entry that holds a day's start time, followed by the previous day's id if no events
-/// are missing between the two.
+/// Key of each day's metadata entry. Its value is the time since which the day's events are
+/// complete. The id of the previous stored day follows if no events were lost between the two days.
 const DAY_START_KEY: &[u8] = b"begun";
 
-/// Identifies a database: the day since 1970, and an attempt number within that day.
+/// Identifies a day's database: the number of days since 1970, and an attempt number that increases
+/// when the database is recreated after a failure.
 type DayId = (u64, u32);
 
 /// An entry: its key and its value.
 pub type Entry = (Vec<u8>, Vec<u8>);
 
-/// The entries of the last days, in one database for each day.
+/// A key-value store for the recent history of logins, with one sled database for each day.
 pub struct History {
     dir: PathBuf,
     retention_days: u64,
-    /// Returns the number of bytes that the node needs freed.
+    /// Returns how many more bytes of free disk space the node needs, or 0 if it has enough.
     bytes_to_free: Box<dyn Fn() -> u64 + Send>,
     open: BTreeMap<DayId, Database>,
-    /// The days queued for compaction. `copy` is the partial copy of the first one.
+    /// The days that are waiting to be compacted. The first one may be in progress.
     compaction_queue: VecDeque<DayId>,
+    /// The partial copy of the day that is being compacted.
     copy: Option<DayCopy>,
     /// The day that receives new entries.
     today: Option<DayId>,
     /// Databases that have failed in this process. Their ids are never reused.
     failed: Vec<DayId>,
-    /// Nothing is written before this time.
+    /// The end of the backoff after a failure. New entries are refused before this time.
     retry_at: UnixMs,
     next_maintenance: UnixMs,
     /// Whether entries were lost since the current day's start time was recorded.
@@ -131,8 +133,9 @@ impl History {
     /// Fails if disk space is short, or the database can't be opened.
     pub fn open_today(&mut self, now: UnixMs) -> io::Result<DayId> {
         if now < self.retry_at {
-            return Err(io::Error::other("it failed less than a minute ago"));
+            return Err(io::Error::other("the history is paused for a minute after a failure"));
         }
+
         let day = now.0 / DAY.0;
         let opened = match self.today.filter(|today| today.0 == day && now < self.next_maintenance)
         {
@@ -143,8 +146,8 @@ impl History {
         opened.inspect_err(|_| self.back_off(now))
     }
 
-    /// Records that events were lost. The history is then complete only from the next maintenance
-    /// run.
+    /// Records that events were lost. The next maintenance run then resets the time since which the
+    /// history is reported as complete.
     pub fn record_gap(&mut self) {
         self.has_gap = true;
     }
@@ -154,22 +157,32 @@ impl History {
         self.has_gap = true;
     }
 
+    /// Removes old days, and opens or creates the database of `day`. Returns its id.
     fn roll_over(&mut self, day: u64, now: UnixMs) -> io::Result<DayId> {
+        // Forget the current database after midnight. Also forget it after a gap, so that its start
+        // time is written again below.
         self.today = self.today.filter(|today| today.0 == day && !self.has_gap);
         self.close_old();
         RealDisk.create_dir_all(&self.dir)?;
+
+        // Pruning may remove the day that is being compacted, even if it then fails.
         let retained = self.prune(day);
         self.abandon_orphaned_copy();
         let retained = retained?;
         if let Some(today) = self.today {
             return Ok(today);
         }
+
+        // Use the day's existing database, or else an attempt number that has not failed yet.
         let attempts = self.failed.iter().filter(|failed| failed.0 == day);
         let next = attempts.map(|failed| failed.1 + 1).max().unwrap_or(0);
         let today = retained.iter().copied().find(|name| name.0 == day).unwrap_or((day, next));
+
+        // Link the day to the previous one only if no events were lost between them.
         let has_gap = self.has_gap;
         let previous = retained.iter().rfind(|other| other.0 < day).filter(|_| !has_gap);
         let previous = previous.map(|previous| encode_day_id(*previous)).unwrap_or_default();
+
         if !retained.contains(&today) {
             self.create_day(today)?;
         }
@@ -193,14 +206,17 @@ impl History {
         for name in old {
             RealDisk.remove_dir_all(&self.path(name))?;
         }
+
         let mut bytes_to_free = (self.bytes_to_free)();
         while bytes_to_free > 0 && retained.first().is_some_and(|oldest| oldest.0 < day) {
             let oldest = self.path(retained.remove(0));
             let bytes = RealDisk.open_to_read(&oldest.join("db")).and_then(|file| file.len());
             RealDisk.remove_dir_all(&oldest)?;
-            // Counted here, since some file systems report freed space much later.
+            // Subtract the size instead of querying the free space again, because some file systems
+            // report freed space much later.
             bytes_to_free = bytes_to_free.saturating_sub(bytes.unwrap_or(0));
         }
+
         if bytes_to_free > 0 {
             let message =
                 format!("the node needs {} MiB more free space", (bytes_to_free >> 20) + 1);
@@ -221,7 +237,9 @@ impl History {
         let mut since = None;
         let mut more = true;
         let mut next = names.last().map(|name| encode_day_id(*name));
+
         for name in names.into_iter().rev() {
+            // After `read` has returned `false`, older days are opened only for their start times.
             let wanted = if more { prefixes.to_vec() } else { Vec::new() };
             let day = self.with_database(name, move |db| {
                 Ok((scan_prefixes(db, &wanted)?, db.get(DAY_START_KEY)?))
@@ -229,6 +247,9 @@ impl History {
             self.close_old();
             let Ok((entries, day_start)) = day else { continue };
             more = more && read(entries);
+
+            // Follow the links from each day to the previous one. The history is complete back to
+            // the first missing link.
             let day_start = day_start.as_deref().and_then(|value| value.split_first_chunk::<8>());
             if let Some((started_at, previous)) =
                 day_start.filter(|_| next == Some(encode_day_id(name)))
@@ -281,6 +302,7 @@ impl History {
                 self.write(name, changed, Vec::new())?;
             }
         }
+
         self.with_database(name, |db| db.flush().map(drop))
     }
 
@@ -293,6 +315,8 @@ impl History {
         self.abandon_compaction();
         self.close_old();
         self.has_gap = true;
+
+        // Try to remove every day, and return the first error.
         let names = self.list_days()?.into_iter();
         names.map(|name| RealDisk.remove_dir_all(&self.path(name))).fold(Ok(()), io::Result::and)
     }
@@ -314,7 +338,7 @@ impl History {
         }
     }
 
-    /// Removes a day that has failed.
+    /// Removes the database of a day after a failure, and makes sure that its id is not used again.
     fn discard_failed(&mut self, name: DayId) {
         self.open.remove(&name);
         self.failed.push(name);
@@ -331,6 +355,7 @@ impl History {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,
         };
+
         let parse = |name: String| {
             let (day, attempt) = name.split_once('-')?;
             Some((day.parse().ok()?, attempt.parse().ok()?))
@@ -352,8 +377,9 @@ impl History {
         call: impl FnOnce(&sled::Db) -> sled::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         if self.failed.contains(&name) {
-            return Err(io::Error::other("it failed before"));
+            return Err(io::Error::other("this day's database has already failed"));
         }
+
         let path = self.path(name);
         let is_today = self.today == Some(name);
         let timeout = self.timeout;

@@ -1,8 +1,10 @@
 //! The plan of an operator's `cluster init`, on the node that received the command.
 //!
-//! The file `<data>/INIT` names the new cluster and its first members. It is written before the
-//! node is stamped for that cluster. After a crash it shows that this node must continue forming
-//! the cluster. The plan is only valid with a stamp of the same cluster. A crash between the two
+//! The file `<data>/INIT` names the new cluster and its initial members. After a crash, it tells
+//! this node to continue forming the cluster.
+//!
+//! The node writes the plan first, and then the `STAMP` file that assigns its directory to the
+//! cluster. The plan is valid only if both files name the same cluster. A crash between the two
 //! writes leaves a plan that no other node has seen, and the next plan overwrites it.
 
 use std::io;
@@ -15,12 +17,12 @@ use crate::disk;
 const MAGIC: [u8; 8] = *b"JETONINI";
 const FORMAT: u32 = 1;
 
-/// A cluster that is being formed, and its first members.
+/// The id and the initial members of a cluster that is being formed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitPlan {
     /// Id of the new cluster.
     pub cluster: ClusterId,
-    /// Peer addresses of its first members, sorted.
+    /// The peer addresses of the initial members, sorted.
     pub members: Vec<String>,
 }
 
@@ -34,8 +36,8 @@ impl InitPlan {
         disk::replace(dir.disk().as_ref(), &dir.path().join(INIT), &self.encode())
     }
 
-    /// Reads the plan. Returns `None` if there is none, or if the directory is not stamped for its
-    /// cluster.
+    /// Reads the plan. Returns `None` if there is no plan, or if the directory has not been
+    /// assigned to the plan's cluster.
     ///
     /// # Errors
     /// `InvalidData` if the file is damaged, and the operating system's errors.
@@ -45,6 +47,7 @@ impl InitPlan {
         if !dir.disk().exists(&file)? {
             return Ok(None);
         }
+
         let bytes = dir.disk().open(&file)?.read_all()?;
         let plan = decode(&bytes).ok_or_else(|| {
             let message = format!("{} is damaged: empty the data directory", file.display());
@@ -69,6 +72,7 @@ fn decode(bytes: &[u8]) -> Option<InitPlan> {
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
         return None;
     }
+
     let rest = body.strip_prefix(&MAGIC)?.strip_prefix(&FORMAT.to_le_bytes())?;
     let (cluster, rest) = rest.split_first_chunk::<16>()?;
     let members = std::str::from_utf8(rest).ok()?.split('\n').map(str::to_owned).collect();

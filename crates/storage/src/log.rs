@@ -12,7 +12,8 @@
 //! durable. After a write or fsync has failed, every later write fails with the same error, and
 //! nothing is retried. Records are never overwritten, and files are never reused.
 //!
-//! Entries, votes and log ids are opaque bytes to the log.
+//! Entries, votes and log ids are opaque bytes to the log. The *live* segment is the one that is
+//! being written. It is *sealed* by a final record when the log moves on to the next segment.
 //!
 //! # What a crash leaves
 //!
@@ -26,38 +27,40 @@
 //!   segment, which it uses.
 //! - **The live segment is sealed; the new one is still empty**: a seal, and a blank segment behind
 //!   it. The log continues in the blank one.
-//! - **The first batch of a new segment is written, not synced**: parts of it. The next start cuts
-//!   them off and writes the segment's first record again.
+//! - **The first batch of a new segment is written, not synced**: parts of it. The next start
+//!   discards them and writes the segment's first record again.
 //! - **A truncation, then other entries with the same indexes**: the records are in the order of
-//!   the calls. A torn batch keeps a prefix of them, so never the new entries without the
-//!   truncation.
+//!   the calls. Recovery keeps a prefix of a torn batch, so it never keeps the new entries without
+//!   the truncation.
 //! - **A purge is written, not synced**: all or nothing of it. No file has been removed yet.
-//! - **A purge is synced; some of the old segments are removed**: the newer ones, because each
-//!   removal is durable before the next newer segment goes. The next start removes the rest.
-//! - **A cut-off tail is zeroed, not synced**: a shorter torn tail, which the next start cuts
-//!   again.
+//! - **A purge is synced; some of the old segments are removed**: the newer segments, without a
+//!   gap, because segments are removed oldest first and each removal is fsynced. The next start
+//!   removes the rest.
+//! - **Recovery has zeroed a torn batch, not synced**: a shorter torn batch, which the next start
+//!   zeroes again.
 //! - **Only the process ends, killed or after a failed sync**: everything written, but perhaps only
-//!   in the page cache, and the kernel may report it as synced. The next start rewrites and
-//!   syncs everything after the last sync that is known to have succeeded, and only then appends to
-//!   it.
+//!   in the page cache, and the kernel may report it as synced. The next start rewrites and fsyncs
+//!   everything after the last fsync that is known to have succeeded, before it appends anything.
 //!
 //! A segment starts with a summary of all earlier segments: first and next index, owner, vote,
 //! committed and purged log ids. So old segments can be removed without copying anything.
 //!
 //! # Damage
 //!
-//! Each record contains the offset below which everything had been synced (`synced to`). Unreadable
-//! bytes count as a torn batch only if no later record proves that they had been synced. Each batch
-//! provides that proof for its predecessor. An idle log writes a small *sync marker* instead,
-//! without an fsync. **Remaining risk:** power fails before the kernel has written the marker,
-//! *and* the very last batch is corrupted. This looks like a torn write, so an acknowledged batch
-//! is discarded and reported as torn. For all other corruption the log refuses to open, reports the
-//! file and offset, and changes nothing.
+//! Each record contains the offset below which everything had been synced (`synced to`). Recovery
+//! treats unreadable bytes as a torn batch only if no later record reports them as synced. Each
+//! batch thus confirms the fsync of the batch before it. If no further batch follows, the log
+//! writes a small *sync marker* record for this purpose, without an fsync.
 //!
-//! Two losses leave no trace in the files. If all bytes from some record to the end of the live
-//! segment turn to zeros, it looks like an unwritten segment. If all files are gone, it looks like
-//! a new log. So the caller, which keeps the state next to the log, must compare the two. It must
-//! also check the *owner*, a record that is written before all others: see [`crate::ownership`].
+//! **Remaining risk:** power fails before the kernel has written the marker, *and* the very last
+//! batch is corrupted. This looks like a torn write, so an acknowledged batch is discarded and
+//! reported as torn. For all other corruption the log refuses to open, reports the file and offset,
+//! and changes nothing.
+//!
+//! The log alone can't detect two kinds of data loss. If all bytes from some record to the end of
+//! the live segment turn to zeros, they look as if they were never written. If all files are gone,
+//! the log looks new. The caller must therefore compare the log with its state. It must also check
+//! the *owner*, a record that is written before all others: see [`crate::ownership`].
 
 mod cache;
 mod error;
@@ -93,14 +96,16 @@ pub type WriteCallback = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 /// Options for the log's disk and memory usage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Size of a segment file, which is the unit of purging and slightly exceeds the largest entry.
-    /// Default 64 MiB; from 4 KiB to 1 GiB. Existing segments keep their size.
+    /// Size of a segment file. Purges free disk space in whole segments, and an entry must be
+    /// slightly smaller than a segment. Default 64 MiB; from 4 KiB to 1 GiB. Existing segments keep
+    /// their size.
     pub segment_bytes: u64,
     /// Cache size for recent entries, in addition to unsynced entries. Default 16 MiB.
     pub cache_bytes: usize,
     /// A group commit stops collecting writes at this size. Default 4 MiB.
     pub batch_bytes_max: usize,
-    /// Uses no threads: each call writes, syncs and calls back before it returns. For simulation.
+    /// If set, the log starts no threads: each call writes, fsyncs and runs its callback before it
+    /// returns. Used in simulations.
     pub inline: bool,
 }
 
@@ -128,12 +133,13 @@ pub struct LogState {
     pub vote: Option<Bytes>,
     /// The latest committed log id.
     pub committed: Option<Bytes>,
-    /// The owner of the log; `None` before [`RaftLog::save_owner`].
+    /// The bytes that identify the node that owns the log; `None` before [`RaftLog::save_owner`].
     pub owner: Option<Bytes>,
 }
 
 impl LogState {
-    /// Whether the log has, or ever had, a vote or an entry: its node has taken part in consensus.
+    /// Returns whether the log has ever had a vote or an entry, which means that its node has taken
+    /// part in consensus.
     #[must_use]
     pub fn in_use(&self) -> bool {
         self.vote.is_some() || self.last.is_some() || self.purged.is_some()
@@ -153,7 +159,7 @@ pub struct LogStats {
     pub segments: usize,
     /// Bytes of entries in memory.
     pub cache_bytes: usize,
-    /// Bytes still free in the live segment.
+    /// Bytes still free in the segment that is being written.
     pub remaining_bytes: u64,
     /// The disk is too full for the next segment, so the caller should reject writes that only add
     /// data. Once `remaining_bytes` are used up, writes block until space is freed. The log
@@ -180,10 +186,10 @@ impl fmt::Debug for RaftLog {
 
 impl RaftLog {
     /// Opens the log in `dir`, or creates an empty one. The caller must hold the directory's lock
-    /// (see [`crate::data_dir`]). The content of the opened log is durable.
+    /// (see [`crate::data_dir`]). Everything that recovery finds is fsynced before this returns.
     ///
     /// # Errors
-    /// [`LogError`]. If something is damaged or missing, nothing has been changed.
+    /// [`LogError`]. If a segment is corrupt or missing, the log's content is left unchanged.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -194,6 +200,7 @@ impl RaftLog {
         if !(min..=max).contains(&options.segment_bytes) {
             return Err(LogError::SegmentBytes { got: options.segment_bytes, min, max });
         }
+
         let (shared, report) = Shared::open(disk, dir, options)?;
         if let Some(torn) = &report.torn {
             tracing::warn!(
@@ -203,6 +210,7 @@ impl RaftLog {
                 "cut off a batch of the log that was not written completely"
             );
         }
+
         let threads = Mutex::new(shared.spawn(dir)?);
         Ok((Self { inner: Arc::new(Inner { shared, threads }) }, report))
     }
@@ -211,8 +219,8 @@ impl RaftLog {
     /// `done` is called when they are durable.
     ///
     /// # Errors
-    /// `done` receives [`LogError::Gap`] or [`LogError::TooLarge`], and nothing is written; or it
-    /// receives the error that the log has failed with.
+    /// Errors are passed to `done`. After [`LogError::Gap`] or [`LogError::TooLarge`], nothing was
+    /// written. Once the log has failed, `done` receives the error that caused the failure.
     pub fn append(&self, first: u64, entries: Vec<Bytes>, done: WriteCallback) {
         self.inner.shared.submit(Op::Entries { first, entries }, Some(done));
     }
@@ -230,8 +238,8 @@ impl RaftLog {
         recovery::exists(disk, dir)
     }
 
-    /// Saves the owner of this log, at most 64 bytes, and waits until it is durable. Every later
-    /// segment repeats it.
+    /// Saves the bytes that identify the log's node, at most 64, and waits until they are durable.
+    /// They are copied into every later segment, so they survive purges.
     ///
     /// # Errors
     /// Fails if `owner` is too large, or the log has failed or is closed.
@@ -250,9 +258,9 @@ impl RaftLog {
         self.inner.shared.submit(Op::Truncate(index), Some(done));
     }
 
-    /// Drops the entries up to and including `upto`, and keeps its log id. The log continues after
-    /// `upto` even if it never contained that entry. Whole files are removed later, in the
-    /// background.
+    /// Drops the entries up to and including `upto`, and stores `log_id` as the id of that entry.
+    /// If `upto` is beyond the last entry, the next index becomes `upto + 1`. Unneeded segment
+    /// files are removed later, in the background.
     pub fn purge(&self, upto: u64, log_id: Bytes, done: WriteCallback) {
         self.inner.shared.submit(Op::Purge(upto, log_id), Some(done));
     }
@@ -263,8 +271,8 @@ impl RaftLog {
         self.inner.shared.submit(Op::Seal, Some(done));
     }
 
-    /// Returns whether the next segment is ready. Preparing it after a seal takes time and disk
-    /// space.
+    /// Returns whether the next segment has been preallocated, so that [`RaftLog::seal`] can switch
+    /// to it. After each switch, preallocating another segment takes time and disk space.
     #[must_use]
     pub fn can_seal(&self) -> bool {
         self.inner.shared.spare.is_ready()
@@ -312,20 +320,22 @@ impl RaftLog {
         self.inner.shared.index.lock().bytes_since(index)
     }
 
-    /// Returns the index of the first entry in the newest segments that together fit into `bytes`.
+    /// Returns the first index to keep if the log should occupy at most `bytes`. Only whole
+    /// segments are counted, starting with the newest.
     #[must_use]
     pub fn first_within(&self, bytes: u64) -> u64 {
         self.inner.shared.index.lock().first_within(bytes)
     }
 
-    /// Returns the last index in any sealed segment with outdated encryption, or `None` if there is
-    /// no such segment. Purging up to that index removes those segments.
+    /// Returns the index up to which the log must be purged to remove all finished segments that
+    /// don't use the current encryption. Returns `None` if there is no such segment.
     #[must_use]
     pub fn outdated_upto(&self) -> Option<u64> {
         self.inner.shared.index.lock().outdated_upto()
     }
 
-    /// Stops creating segments when fewer than `bytes` bytes of the disk would remain free.
+    /// Makes the log leave `bytes` of disk space free for other files: it creates no segment that
+    /// would use that space. The caller may update the shared value at any time.
     pub fn reserve_disk_space(&self, bytes: Arc<AtomicU64>) {
         self.inner.shared.spare.reserve_disk_space(bytes);
     }
@@ -342,8 +352,9 @@ impl RaftLog {
         self.inner.shared.spare.full()
     }
 
-    /// Whether entries of `bytes` bytes can be written without waiting for a full disk. Part of the
-    /// last segment is reserved for votes and purges, without which the node could never recover.
+    /// Returns whether entries of `bytes` bytes can be written without blocking on a full disk.
+    /// Part of the last segment is reserved for votes and purges, because the node needs those to
+    /// free disk space again.
     #[must_use]
     pub fn has_capacity(&self, bytes: usize) -> bool {
         self.inner.shared.has_capacity(bytes)
@@ -363,9 +374,11 @@ impl Inner {
         let threads = std::mem::take(&mut *self.threads.lock());
         let current_thread = std::thread::current().id();
         if threads.iter().any(|thread| thread.thread().id() == current_thread) {
-            // A callback has dropped the last clone. The threads end by themselves after it.
+            // A write callback has dropped the last handle, so this runs on the flusher thread,
+            // which can't join itself. Both threads exit after the callback returns.
             return;
         }
+
         for thread in threads {
             if thread.join().is_err() {
                 tracing::error!("a thread of the log has panicked");
@@ -380,13 +393,14 @@ impl Drop for Inner {
     }
 }
 
-/// Reads and checks the entries of a run from its file.
+/// Reads consecutive entries from one segment with a single read, then verifies and decrypts them.
 fn read_run(dir: &Path, run: &EntryRun) -> Result<Vec<Bytes>, LogError> {
     let path = segment::path(dir, run.sequence);
     let start = run.offsets.first().copied().unwrap_or(run.end);
     let mut bytes = vec![0; (run.end - start) as usize];
     run.file.read_exact_at(&mut bytes, u64::from(start)).map_err(LogError::io("read", &path))?;
     let bytes = Bytes::from(bytes);
+
     let mut entries = Vec::with_capacity(run.offsets.len());
     for (index, offset) in (run.first..).zip(&run.offsets) {
         let rest = &bytes[(offset - start) as usize..];

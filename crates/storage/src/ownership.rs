@@ -1,29 +1,29 @@
 //! Checks that the log and the state belong to this directory's node, and were not lost or swapped.
 //!
-//! A node that lost its log could vote twice in one term, or help to overrule entries that it has
-//! acknowledged. So before a node first takes part in consensus, all three parts of its directory
-//! are marked with one random number, the *incarnation*, in this order:
+//! A node that lost its log could vote twice in one term, or help to overwrite entries that it has
+//! acknowledged. So before a node first takes part in consensus, it writes one random number, the
+//! *incarnation*, to its log, its state and its `STAMP` file (the stamp), in this order:
 //!
 //! | step | a crash after it leaves | next start |
 //! |---|---|---|
 //! | the log gets a record with its owner, synced | a log with nothing else in it | begins again |
-//! | `state/OWNER` is written | the same, and that file | begins again |
-//! | the stamp is written again, with the number | all marked, nothing in them | continues |
+//! | `state/OWNER` is written | that log, and the `OWNER` file | begins again |
+//! | the stamp is written again, with the number | three marked, empty parts | continues |
 //! | the first vote or entry | a node in normal use | continues |
 //!
-//! A start that begins again draws a new number and marks all three parts with it.
+//! To begin again, the node generates a new incarnation and writes it to all three places.
 //!
-//! The log is marked before the stamp. So **a log without the stamp's incarnation was lost or
-//! exchanged**, even if it is empty: no crash can leave a log that only looks lost. And the node
-//! neither votes nor acknowledges anything before the stamp is marked. So a node with an unmarked
-//! stamp has promised nothing, and may begin again.
+//! The log gets the incarnation before the stamp does. So **a log without the stamp's incarnation
+//! was lost or swapped**, even if it is empty: no crash can cause that combination. And the node
+//! neither votes nor acknowledges entries before the stamp has the incarnation. Until then, no
+//! other node relies on it, so it can safely begin again.
 //!
-//! Results of `check`:
+//! The results of [`NodeDirs::check`], where *i* is the incarnation in the stamp:
 //!
 //! | stamp | log | state | result |
 //! |---|---|---|---|
 //! | no incarnation | never used | empty | may begin |
-//! | no incarnation | used | or not empty | refused: the stamp is older than they are |
+//! | no incarnation | used | or not empty | refused: the stamp is older than the log or state |
 //! | *i* | no owner, or no files | | refused: the log was lost |
 //! | *i* | of *i* | of *i* | continues |
 //! | *i* | of *i* | empty | continues if the log reaches back far enough, which the caller checks |
@@ -48,7 +48,7 @@ const MAGIC: [u8; 8] = *b"JETONOWN";
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OwnershipError {
-    /// There is no log, or it is empty.
+    /// The node has taken part in consensus, but its log is missing or empty.
     #[error(
         "the log in {} is lost, and with it the votes and acknowledged entries of node {node} of \
          cluster {cluster}. Put back the directory as it was, or replace the node: remove it from \
@@ -66,7 +66,8 @@ pub enum OwnershipError {
         /// The cluster of that node.
         cluster: jeton_core::ids::ClusterId,
     },
-    /// Log or state belong to another node, or to an earlier incarnation of this one.
+    /// The log or the state comes from another data directory: that of another node, or an earlier
+    /// one of this node.
     #[error(
         "{} does not belong to node {node} of cluster {cluster}: it comes from another directory. \
          Put back the right one, or replace the node: remove it from the cluster (jeton cluster \
@@ -84,7 +85,8 @@ pub enum OwnershipError {
         /// The cluster of that node.
         cluster: jeton_core::ids::ClusterId,
     },
-    /// A log or a state exists, but according to the stamp the node never took part in consensus.
+    /// The log or the state has data, but according to the `STAMP` file the node never took part in
+    /// consensus. That file must be an old copy.
     #[error(
         "{} is in use, but the STAMP in {} is from before its node took part in consensus: put \
          back the stamp that was there, or replace the node by a new one with an empty directory",
@@ -96,10 +98,10 @@ pub enum OwnershipError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The stamp can't be written.
+    /// The directory's `STAMP` file is missing or can't be written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The log can't be marked.
+    /// The log can't be accessed, or its owner record can't be written.
     #[error("the log can't be marked with its owner")]
     Log(#[from] LogError),
     /// An operation on the disk failed.
@@ -151,18 +153,21 @@ impl NodeDirs<'_> {
         let log_state = log.state();
         let stamp = self.dir.stamped();
         let Some((stamp, incarnation)) = stamp.and_then(|s| Some((s, s.incarnation?))) else {
+            // The node has never taken part in consensus, so its log and state must be unused.
             return match (log_state.in_use(), state_has_data) {
                 (true, _) => Err(self.old_stamp(self.log)),
                 (_, true) => Err(self.old_stamp(self.state)),
                 _ => Ok(()),
             };
         };
+
         let expected_owner = encode(stamp, incarnation);
         match log_state.owner {
             Some(owner) if owner == expected_owner => {}
             None if !log_state.in_use() => return Err(self.log_lost(stamp)),
             _ => return Err(self.exchanged(stamp, self.log)),
         }
+
         match self.read_state_owner()? {
             Some(owner) if owner == expected_owner => Ok(()),
             None if !state_has_data => Ok(()),
@@ -170,9 +175,12 @@ impl NodeDirs<'_> {
         }
     }
 
-    /// Marks all unmarked parts, durably. From then on the node may vote and accept entries. Call
-    /// this after [`Parts::check`], before consensus starts. `fresh` must be random; it is used if
-    /// there is no incarnation yet. Repeating the call changes nothing.
+    /// Durably writes the node's incarnation to the log, the state and the `STAMP` file, wherever
+    /// it is missing. From then on the node may vote and accept entries. Repeating the call changes
+    /// nothing.
+    ///
+    /// Call this after [`NodeDirs::check`], before consensus starts. `new_incarnation` must be
+    /// random; it is used only if the directory has no incarnation yet.
     ///
     /// # Errors
     /// [`OwnershipError::DataDir`], [`OwnershipError::Log`] and [`OwnershipError::Io`].
@@ -182,6 +190,8 @@ impl NodeDirs<'_> {
         let stamp = stamp.ok_or(DataDirError::Unstamped { dir: path })?;
         let incarnation = stamp.incarnation.unwrap_or(fresh);
         let expected_owner = encode(stamp, incarnation);
+
+        // The stamp must come last, or a crash in between would look like a lost log.
         if log.state().owner.as_ref() != Some(&expected_owner) {
             log.save_owner(expected_owner.clone())?;
         }

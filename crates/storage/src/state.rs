@@ -1,5 +1,6 @@
-//! The replicated state: rows in memory over files. Checkpoints make recent changes durable; base
-//! files contain all rows.
+//! Stores the replicated state. Recent writes are kept in memory, in an *overlay*. A checkpoint
+//! writes the overlay to a *redo file*. From time to time, the redo files are merged into a new
+//! *base file*, which holds all rows in compressed blocks called *frames*.
 //!
 //! ```text
 //!                  in memory                          on disk
@@ -16,7 +17,7 @@
 //!
 //! # What a crash leaves, step by step
 //!
-//! Checkpoint of the overlay frozen at *i*, over files that lead to *m* < *i*:
+//! A checkpoint at index *i*, when the existing files contain the state at index *m* < *i*:
 //!
 //! | after the step | a crash leaves | opening then |
 //! |---|---|---|
@@ -24,33 +25,36 @@
 //! | write `redo-i.tmp`, sync | an unfinished file | removes it; the state is at *m* |
 //! | rename to `redo-i`, sync the directory | files up to *i* | uses them |
 //!
-//! The checkpoint waits for the log, so that the state on disk is never ahead of it. A redo file
-//! names the index that it continues from, and is used only there.
+//! The checkpoint waits until the log is durable up to *i*, so that the state on disk is never
+//! ahead of the log. A redo file records the index that it continues from, and is applied only to
+//! the state at that index.
 //!
-//! Base at *i*, built from the previous one and the redo files up to *i*, while checkpoints run:
+//! Building a base at *i* from the previous base and the redo files up to *i*, while checkpoints
+//! continue:
 //!
 //! | after the step | a crash leaves | opening then |
 //! |---|---|---|
 //! | write `base-i.tmp`, compare the digest, sync | an unfinished file | removes it |
 //! | rename to `base-i`, sync the directory | one more base | uses the newest |
-//! | remove what is older than the base before it | some of it | the next base removes it |
+//! | remove files older than the previous base | some of them | the next base removes them |
 //!
 //! So a node can usually recover its state from two sources: the newest base, and a *fallback* of
 //! the previous base (initially empty) with all later redo files. If one is corrupt, the other is
 //! used. If the disk is too full for the next base, the fallback is deleted.
 //!
-//! Install of a received base at *j*, over a state at *m* < *j*:
+//! Installing a base at index *j* from another node, when this node's state is at *m* < *j*:
 //!
 //! | after the step | a crash leaves | opening then |
 //! |---|---|---|
 //! | read it to its end, compare the digest | the received file | the state is at *m* |
 //! | rename it to `base-j`, sync | **a base ahead of all redo files** | the state is at *j* |
-//! | remove what is older | some of it | uses the base |
+//! | remove the older files | some of them | uses the base |
 //!
-//! Then this base is the only copy on the node, so it builds another one soon.
+//! After an install, the node has no fallback, so it soon builds another base.
 //!
-//! If any files use outdated encryption, the next base replaces all of them, even if no row has
-//! changed. It replaces the previous base atomically, and is then also the only copy.
+//! If any files use outdated encryption, the node builds a new base even if no row has changed. The
+//! new base replaces the previous one atomically. All older files are removed, so there is no
+//! fallback afterwards either.
 
 mod backpressure;
 mod backup;
@@ -107,17 +111,19 @@ use layers::{Layers, Writes};
 use sled_engine::SledEngine;
 use sled_rows::SledRows;
 
-/// Lower bound for the overlay limit when memory is scarce, so that a few large entries still fit.
+/// Even when memory is scarce, the limit for writes that await a checkpoint is not reduced below
+/// this size, so that a few large entries still fit.
 const OVERLAY_BYTES_MIN: usize = 16 << 20;
 
-/// A checkpoint is due after this many writes, however little memory they take. A start replays all
-/// writes since the last checkpoint; this many take about a second.
+/// A checkpoint is due after this many writes, however little memory they take. This bounds the
+/// startup time: a node replays all writes since the last checkpoint, and needs about a second for
+/// this many.
 pub const CHECKPOINT_WRITES: usize = 150_000;
 
 /// The store from which a node reads its rows. Both engines write the same redo and base files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StateEngine {
-    /// A table in memory over the base file.
+    /// An in-memory table that loads missing rows from the base file.
     #[default]
     Native,
     /// A sled database. It needs a real disk without encryption, and a call of
@@ -145,16 +151,18 @@ impl std::str::FromStr for StateEngine {
 /// The engine and the limits of the state. Sizes are in bytes.
 #[derive(Clone, Debug)]
 pub struct StateOptions {
-    /// Opening converts a directory that the other engine has used. Default: the native engine.
+    /// The engine that serves reads. A directory that the other engine has used is converted when
+    /// it is opened. Default: the native engine.
     pub engine: StateEngine,
-    /// Approximate memory of the state. Rows that don't fit are read from the base file on demand.
-    /// Default 1 GiB.
+    /// Approximate memory budget of the state. Rows that don't fit are read from the base file on
+    /// demand. Default 1 GiB.
     pub memory_bytes: usize,
-    /// Limit for all overlays together. Writers wait for a checkpoint when it is reached. Default
-    /// 256 MiB; less if there is little memory.
+    /// Memory limit for the overlays, which hold the writes since the last checkpoint. At the
+    /// limit, writers wait for a checkpoint. Default 256 MiB; less if there is little memory.
     pub overlay_bytes_max: usize,
-    /// A checkpoint is due when the overlays reach this size. Default 16 MiB, less if there is
-    /// little memory. More than half of `overlay_bytes_max` makes no sense.
+    /// A checkpoint is due when the writes since the last checkpoint reach this size. Default 16
+    /// MiB, less if there is little memory. It should be less than half of `overlay_bytes_max`,
+    /// because new writes accumulate while a checkpoint runs.
     pub checkpoint_bytes: usize,
     /// Lowers the checkpoint thresholds by this percentage. Different values keep the nodes of a
     /// cluster from checkpointing at the same time. Default 0.
@@ -196,35 +204,39 @@ struct Location {
 struct Inner {
     location: Location,
     options: StateOptions,
-    /// Memory of the changes at the last checkpoint. Readable while `layers` is locked.
+    /// Memory taken by the rows changed since the base file, as of the last checkpoint. It is a
+    /// copy that can be read without locking `layers`.
     changes_bytes: AtomicUsize,
     layers: RwLock<Layers>,
     gate: Gate,
     sled: Mutex<SledEngine>,
     /// Held while a base is built or installed. Locked before `durable`.
     building: Mutex<()>,
-    /// Stops a running base build, because a received base replaces it.
+    /// Set while a base from another node is being installed. It aborts a running base build, whose
+    /// result would be obsolete.
     installing: AtomicBool,
-    /// The next base is overdue, so a running build stops yielding the CPU.
+    /// Whether the next base is overdue. If so, a running build no longer pauses for other threads.
     is_overdue: AtomicBool,
-    /// The base is the only copy of the state on disk.
+    /// Whether no older files remain from which the state could be rebuilt if the base is corrupt.
     base_is_only_copy: AtomicBool,
-    /// Some files use outdated encryption.
+    /// Whether some files don't use the current encryption, so that a new base must replace them.
     has_outdated_encryption: AtomicBool,
-    /// Marker of the state on disk. A checkpoint or an install holds the lock from beginning to
-    /// end.
+    /// The log index and digest of the state on disk. A checkpoint or an install holds this lock
+    /// for its whole duration.
     durable: Mutex<Option<Marker>>,
-    /// Index of the durable marker. Readable while `durable` is locked.
+    /// A copy of the log index in `durable`, which can be read without waiting for a checkpoint.
     checkpointed: AtomicU64,
     /// Bytes that other writers must leave free on the disk for the next base.
     reserved_disk_bytes: Arc<AtomicU64>,
-    /// Size of the fallback files, which are deleted if the next base needs their space.
+    /// Size of the previous base and its redo files. They are kept in case the newest base is
+    /// corrupt, and deleted if the next base needs their space.
     fallback_bytes: AtomicU64,
-    /// Approximate bytes of the redo files that continue the base.
+    /// Approximate size of the redo files that were written since the newest base.
     redo_bytes: AtomicU64,
-    /// An entry is being applied.
+    /// Whether a log entry is being applied. Used to detect a second writer.
     writing: AtomicBool,
-    /// Set if the writer's own thread makes the checkpoints, because there is no other thread.
+    /// The callback that waits for the log, if checkpoints run on the writer's thread. `None` if
+    /// they don't.
     inline: Mutex<Option<SyncLog>>,
 }
 
@@ -237,12 +249,12 @@ pub struct State {
 impl State {
     /// Opens the state in `dir`, and finishes or repairs what an earlier process left.
     ///
-    /// The caller must compare [`OpenReport::applied`] with its log. It applies the entries after
-    /// that index again. If the log does not reach back to it, this node's state is lost.
+    /// The caller must replay the log entries after [`OpenReport::applied`]. If the log no longer
+    /// contains all of them, this node's state is lost.
     ///
     /// # Errors
-    /// [`StateError::Lost`] if no base can be used. Other errors come from the machine (no space,
-    /// no permission); then nothing was discarded.
+    /// [`StateError::Lost`] if no base can be used. Other errors are caused by the environment,
+    /// such as a full disk or missing permissions; no data is discarded in those cases.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -251,6 +263,7 @@ impl State {
         if options.engine == StateEngine::Sled && disk.encryption().is_some() {
             return Err(StateError::SledWithEncryption);
         }
+
         let options = options.fit_to_memory();
         let location = Location { disk, dir: dir.to_owned() };
         let open_legacy_rows: import::OpenLegacyRows<'_> =
@@ -258,6 +271,7 @@ impl State {
         let uses_index = options.indexed_bytes_min.is_some();
         let recovered = recovery::recover(&location, open_legacy_rows, uses_index)?;
         let recovery::RecoveredState { loaded, changes, base_is_only_copy, mut report } = recovered;
+
         let marker = loaded.marker.clone();
         let layers = Layers::new(loaded, changes, options.memory_bytes);
         let checkpointed = AtomicU64::new(marker.as_ref().map_or(0, |marker| marker.index));
@@ -282,6 +296,7 @@ impl State {
             writing: AtomicBool::new(false),
             inline: Mutex::new(None),
         };
+
         let state = Self { inner: Arc::new(inner) };
         state.measure_files()?;
         state.update_accounting();
@@ -289,8 +304,10 @@ impl State {
         Ok((state, report))
     }
 
-    /// Begins an entry. Blocks while the overlays are at their limit, until a checkpoint frees
-    /// memory. So another thread must make checkpoints (see [`Checkpointer`]).
+    /// Starts applying a log entry, and returns the buffer for its reads and writes.
+    ///
+    /// If the writes since the last checkpoint have reached their memory limit, this blocks until a
+    /// checkpoint frees memory. So a [`Checkpointer`] must be running.
     ///
     /// # Errors
     /// [`StateError::Stopped`] after an error that stopped the store. If checkpoints run inline,
@@ -304,9 +321,9 @@ impl State {
         Ok(self.write(true))
     }
 
-    /// Begins an entry on a thread that must not block. Returns `None` if the writer would have to
-    /// wait, or a checkpoint is due. The entry's reads fail if they would block or exceed a row
-    /// budget ([`Changes::would_block`]).
+    /// Starts applying a log entry on a thread that must not block. Returns `None` if the writer
+    /// would have to wait, or a checkpoint is due. The entry's reads fail if they would block or
+    /// exceed a row budget ([`Changes::would_block`]).
     ///
     /// # Panics
     /// If another entry is being applied.
@@ -315,6 +332,8 @@ impl State {
         self.inner.gate.is_open(self.inner.options.overlay_bytes_max).then(|| self.write(false))
     }
 
+    /// Registers the single writer, and returns its buffer. Its reads may wait for locks and for
+    /// the disk only if `may_block` is set.
     fn write(&self, may_block: bool) -> Changes {
         let was_writing = self.inner.writing.swap(true, Ordering::AcqRel);
         assert!(!was_writing, "one writer at a time changes the state");
@@ -327,13 +346,13 @@ impl State {
         View { layers: self.layers() }
     }
 
-    /// Returns the marker of the in-memory state, or `None` before the first entry.
+    /// Returns the log index and digest of the in-memory state, or `None` before the first entry.
     #[must_use]
     pub fn marker(&self) -> Option<Marker> {
         self.layers().marker().cloned()
     }
 
-    /// Approximate memory of the overlays, in bytes.
+    /// Returns the approximate memory taken by the writes since the last checkpoint, in bytes.
     #[must_use]
     pub fn overlay_bytes(&self) -> usize {
         self.inner.gate.bytes()
@@ -345,7 +364,7 @@ impl State {
         self.inner.checkpointed.load(Ordering::Acquire)
     }
 
-    /// The newest base, if there is one.
+    /// Returns the metadata of the newest base file, if there is one.
     #[must_use]
     pub fn base(&self) -> Option<BaseInfo> {
         self.layers().base().info().cloned()
@@ -386,8 +405,10 @@ impl State {
         let before = layers.marker().map(|marker| marker.index);
         assert!(before < Some(marker.index), "entry {} is applied twice", marker.index);
         layers.merge(writes, marker);
-        // Keep the lock. Otherwise a checkpoint could finish in between, its new size would be
-        // overwritten by the old one, and the next entry would wait forever.
+
+        // Report the size while still holding the lock. Otherwise a checkpoint could finish first,
+        // this call would overwrite its smaller size with a stale one, and the next entry would
+        // wait forever.
         self.update_backpressure(&layers);
     }
 
@@ -401,26 +422,32 @@ impl State {
         self.inner.gate.set(bytes, due);
     }
 
-    /// Updates the memory and disk accounting for overlays and changes, and evicts frames that no
-    /// longer fit.
+    /// Recomputes how much memory the changed rows take, and how much disk space the next base
+    /// needs. Evicts cached frames of the base file that no longer fit into memory.
     fn update_accounting(&self) {
         let layers = self.layers();
-        // Under the lock, as in `merge`.
+        // Report the size while holding the lock, so that a stale size can't overwrite a newer one.
         self.update_backpressure(&layers);
         self.inner.changes_bytes.store(layers.changes().bytes, Ordering::Relaxed);
+
+        // The next base may reuse the space of the fallback files.
         let fallback_bytes = self.inner.fallback_bytes.load(Ordering::Acquire);
         let needed = next_base_bytes(&layers).saturating_sub(fallback_bytes);
         self.inner.reserved_disk_bytes.store(needed, Ordering::Release);
-        // Count the next overlay too: it grows while this one is written.
+
+        // Reserve at least one checkpoint's worth of memory, because the next overlay grows while
+        // the current one is being written.
         let reserved_memory =
             layers.bytes().max(self.inner.options.checkpoint_bytes) + layers.pinned_bytes();
         let rows = Arc::clone(layers.rows());
         if self.uses_sled() {
-            // Frames of the base are needed only while the database is being rebuilt.
+            // sled serves the reads, so cache frames of the base only while sled's database is
+            // being rebuilt.
             let half = self.inner.options.memory_bytes / 2;
             rows.set_memory(if layers.sled().is_some() { 0 } else { half });
         }
         drop(layers);
+
         self.inner.is_overdue.store(self.base_due_percent() >= OVERDUE_PERCENT, Ordering::Relaxed);
         rows.reserve(reserved_memory);
     }

@@ -19,10 +19,11 @@ const FIRST_TOKEN: &str = "at-3f1c8a52b7d94e60a1c5d2e8";
 const SECOND_TOKEN: &str = "at-77f0c1d2e3b4a5968778695a";
 
 fn digest(text: &str) -> Bytes {
-    Bytes::copy_from_slice(&opaque_digest(text).expect("long enough").0)
+    Bytes::copy_from_slice(&opaque_digest(text).expect("the token is long enough").0)
 }
 
-/// Stores an access token for `alice`, as an authorization server would.
+/// Stores the access token `text` for `alice`, as an authorization server would. `value` holds the
+/// token's claims, and `number` determines the request id.
 pub(crate) async fn store_access_token(rig: &Rig, number: u8, text: &str, value: &[u8]) {
     let put = v1::PutRecordRequest {
         tenant: TENANT.to_owned(),
@@ -38,8 +39,9 @@ pub(crate) async fn store_access_token(rig: &Rig, number: u8, text: &str, value:
         }),
         ..Default::default()
     };
+
     let mut records = RecordServiceClient::new(rig.channel.clone());
-    let put = records.put_record(with_deadline(put)).await.expect("an answer").into_inner();
+    let put = records.put_record(with_deadline(put)).await.expect("a response").into_inner();
     assert_eq!(put.refusal, None);
 }
 
@@ -61,12 +63,15 @@ async fn a_reference_token_may_name_its_client_by_a_number() {
 async fn a_reference_token_is_described_by_its_record() {
     let rig = start().await;
     store_access_token(&rig, 20, FIRST_TOKEN, alice_claims().to_string().as_bytes()).await;
+
     let form = format!("token={FIRST_TOKEN}&token_type_hint=access_token");
     let members = post(&rig, INTROSPECT, API_AUTH, &form).await.json();
     for (member, value) in alice_claims().as_object().expect("members") {
         assert_eq!(&members[member], value, "{members}");
     }
     assert_eq!((&members["active"], &members["token_type"]), (&json!(true), &json!("Bearer")));
+
+    // `iat` and `exp` come from the record, whose lifetime is 600 s.
     let issued = members["iat"].as_u64();
     let expires = members["exp"].as_u64();
     assert!(
@@ -74,8 +79,12 @@ async fn a_reference_token_is_described_by_its_record() {
             .zip(expires)
             .is_some_and(|(issued, expires)| (599..=600).contains(&(expires - issued)))
     );
-    assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true, "its own");
+
+    // The token's own client may introspect it, but an unrelated client may not.
+    assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true, "own client");
     assert_token_inactive(&post(&rig, INTROSPECT, APP_AUTH, &form).await);
+
+    // This token was never stored.
     assert_token_inactive(
         &post(&rig, INTROSPECT, API_AUTH, &format!("token={SECOND_TOKEN}")).await,
     );
@@ -89,19 +98,25 @@ async fn a_reference_token_ends_with_its_roots_and_by_revocation_of_its_own_clie
     store_access_token(&rig, 21, SECOND_TOKEN, alice_claims().to_string().as_bytes()).await;
     let first = format!("token={FIRST_TOKEN}");
     let second = format!("token={SECOND_TOKEN}");
+
+    // Another client can't revoke the token.
     error(&post(&rig, REVOKE, APP_AUTH, &first).await, 400, "invalid_grant");
     assert_eq!(post(&rig, INTROSPECT, API_AUTH, &first).await.json()["active"], true);
+
+    // The token's own client can, and a repeated revocation succeeds, too.
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first).await);
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first).await);
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first).await);
     assert_eq!(post(&rig, INTROSPECT, API_AUTH, &second).await.json()["active"], true);
+
+    // Revoking the subject revokes her remaining token.
     let revocation = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: name(22),
         subject: "alice".to_owned(),
         ..Default::default()
     };
-    rig.revocations().revoke_where(with_deadline(revocation)).await.expect("an answer");
+    rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &second).await);
     rig.stop().await;
 }
@@ -115,9 +130,12 @@ async fn token_revoked_during_a_suspension_stays_revoked() {
     let second = format!("token={SECOND_TOKEN}");
     let suspension = json!({ "tenant": TENANT, "what": { "subject": "alice" } });
     call_ok(&rig, "/v1/RevocationService/Suspend", suspension.clone()).await;
+
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first).await);
     error(&post(&rig, REVOKE, APP_AUTH, &first).await, 400, "invalid_grant");
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first).await);
+
+    // After the suspension, only the token that was not revoked is active again.
     call_ok(&rig, "/v1/RevocationService/Resume", suspension).await;
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first).await);
     assert_eq!(post(&rig, INTROSPECT, API_AUTH, &second).await.json()["active"], true);
@@ -133,10 +151,13 @@ async fn resource_server_sees_only_access_tokens_for_its_audience() {
         secret_digest: digest(refresh),
         ..create_family_request(1)
     };
-    rig.tokens().create_family(with_deadline(created)).await.expect("an answer");
+    rig.tokens().create_family(with_deadline(created)).await.expect("a response");
+
     let introspect =
         async |text: &str| post(&rig, INTROSPECT, PHOTOS_AUTH, &format!("token={text}")).await;
     assert_token_inactive(&introspect(refresh).await);
+
+    // Each case has a token's `aud` claim, and whether it names the photos server.
     let audiences = [
         (json!("https://photos"), true),
         (json!(["https://mail", "https://photos"]), true),
@@ -156,15 +177,21 @@ async fn resource_server_sees_only_access_tokens_for_its_audience() {
             assert_token_inactive(&response)
         }
     }
+
+    // A token with `cnf.jkt` is reported as DPoP, whatever `token_type` was stored.
     let bound = json!({ "client_id": CLIENT, "cnf": { "jkt": "x" }, "token_type": "Bearer" });
     store_access_token(&rig, 40, FIRST_TOKEN, bound.to_string().as_bytes()).await;
     let members = post(&rig, INTROSPECT, API_AUTH, &format!("token={FIRST_TOKEN}")).await.json();
-    assert_eq!(members["token_type"], "DPoP", "who shows it must prove its key");
+    assert_eq!(members["token_type"], "DPoP", "the token is bound to a key");
+
+    // A token whose `nbf` is in the future is inactive, but can already be revoked.
     let not_yet_valid = json!({ "client_id": CLIENT, "nbf": 4_000_000_000_u64 });
     store_access_token(&rig, 41, SECOND_TOKEN, not_yet_valid.to_string().as_bytes()).await;
     let form = format!("token={SECOND_TOKEN}");
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &form).await);
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
+
+    // Introspection can't show the revocation, so read the token's record.
     let mut records = RecordServiceClient::new(rig.channel.clone());
     let request = v1::GetRecordRequest {
         tenant: TENANT.to_owned(),
@@ -175,9 +202,9 @@ async fn resource_server_sees_only_access_tokens_for_its_audience() {
         include_suspended: false,
     };
     let outcome =
-        records.get_record(with_deadline(request)).await.expect("an answer").into_inner().outcome;
+        records.get_record(with_deadline(request)).await.expect("a response").into_inner().outcome;
     let is_revoked = matches!(outcome, Some(v1::get_record_response::Outcome::Refusal(_)));
-    assert!(is_revoked, "one that is not valid yet is revoked, too: {outcome:?}");
+    assert!(is_revoked, "the not yet valid token was not revoked: {outcome:?}");
     rig.stop().await;
 }
 
@@ -194,8 +221,9 @@ async fn record_without_valid_claims_is_an_inactive_token() {
         assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &format!("token={text}")).await);
         assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &format!("token={text}")).await);
     }
-    // A client that may not introspect has no reference tokens, so the node looks the token up
-    // among refresh tokens only.
+
+    // The `ops` client may not introspect, so the node searches only the refresh tokens for it. Its
+    // revocation request therefore leaves the reference token active.
     store_access_token(&rig, 40, FIRST_TOKEN, alice_claims().to_string().as_bytes()).await;
     assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &format!("token={FIRST_TOKEN}")).await);
     let form = format!("token={FIRST_TOKEN}");
@@ -213,9 +241,10 @@ async fn opaque_refresh_token_can_be_introspected_and_revoked() {
         ..create_family_request(1)
     };
     let created =
-        rig.tokens().create_family(with_deadline(created)).await.expect("an answer").into_inner();
+        rig.tokens().create_family(with_deadline(created)).await.expect("a response").into_inner();
     use v1::create_family_response::Outcome;
     assert!(matches!(created.outcome, Some(Outcome::Created(_))), "{created:?}");
+
     let form = format!("token={text}");
     for client in [API_AUTH, WEB_AUTH] {
         let members = post(&rig, INTROSPECT, client, &form).await.json();
@@ -226,6 +255,7 @@ async fn opaque_refresh_token_can_be_introspected_and_revoked() {
         );
         assert_eq!(members["token_type"], "refresh_token");
     }
+
     assert_token_inactive(&post(&rig, INTROSPECT, APP_AUTH, &form).await);
     error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);

@@ -14,31 +14,35 @@ async fn list_services(rig: &Rig) -> Result<Vec<String>, tonic::Status> {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
+
     let mut client = ServerReflectionClient::new(rig.channel.clone());
     let responses = client.server_reflection_info(tokio_stream::iter([request])).await?;
-    let response = responses.into_inner().next().await.expect("an answer")?;
+    let response = responses.into_inner().next().await.expect("a response")?;
+
     match response.message_response {
         Some(MessageResponse::ListServicesResponse(list)) => {
             Ok(list.service.into_iter().map(|service| service.name).collect())
         }
-        other => panic!("no list: {other:?}"),
+        other => panic!("expected a list of services: {other:?}"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reflection_lists_services_only_when_enabled() {
     let rig = Rig::start().await;
-    let status = list_services(&rig).await.expect_err("it is off");
+    let status = list_services(&rig).await.expect_err("reflection is off by default");
     assert_eq!(status.code(), Code::Unimplemented);
     let dir = rig.stop().await;
 
     let mut config = config(dir.path());
     config.reflection = true;
     let rig = Rig::start_with(dir, config).await;
-    let found = list_services(&rig).await.expect("it is on");
+    let found = list_services(&rig).await.expect("reflection is enabled");
     for service in ["jeton.v1.TokenService", "jeton.v1.PipelineService", "grpc.health.v1.Health"] {
         assert!(found.iter().any(|name| name == service), "{service} is not among {found:?}");
     }
+
+    // Ordinary calls still work with reflection enabled.
     rig.family(1).await;
     rig.stop().await;
 }

@@ -44,10 +44,10 @@ pub fn config(dir: &Path) -> Config {
         ("log-segment-bytes", "1048576"),
     ];
     let flags = flags.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-    Layers { flags, ..Layers::default() }.load().expect("a good configuration")
+    Layers { flags, ..Layers::default() }.load().expect("a valid configuration")
 }
 
-/// A running server.
+/// A single-node server that runs inside the test process, with a gRPC channel to it.
 pub struct Rig {
     pub addr: SocketAddr,
     pub channel: Channel,
@@ -106,7 +106,8 @@ impl Rig {
         Self::run(app, dir, key).await
     }
 
-    /// Runs a server that the test has built over `dir`.
+    /// Runs `app`, which the test has built with the data directory `dir`, and waits until it is
+    /// ready.
     pub async fn run(app: App, dir: TempDir, key: Option<ApiKey>) -> Self {
         let addr = app.client_addr();
         let (stop, stopped) = oneshot::channel::<()>();
@@ -114,7 +115,8 @@ impl Rig {
             // Dropping the sender also stops the server.
             let _ = stopped.await;
         }));
-        let endpoint = Endpoint::from_shared(format!("http://{addr}")).expect("a good address");
+
+        let endpoint = Endpoint::from_shared(format!("http://{addr}")).expect("a valid address");
         let channel = endpoint.connect().await.expect("a connection");
         let rig = Self { addr, channel, dir, key, stop: Some(stop), running };
         rig.wait_until_ready().await;
@@ -123,7 +125,8 @@ impl Rig {
 
     async fn wait_until_ready(&self) {
         let deadline = Instant::now() + TEST_TIMEOUT;
-        // Wait for the level to rise: that writes a log entry, and some tests count entries.
+        // Also wait until the cluster has raised its level. Raising it writes a log entry, which
+        // would disturb tests that count entries.
         let is_settled =
             |status: &admin::GetStatusResponse| status.ready && status.level == Level::KNOWN.0;
         while !self.try_status().await.is_ok_and(|status| is_settled(&status)) {
@@ -135,7 +138,7 @@ impl Rig {
     /// Opens a new connection to the server.
     pub async fn connect(&self) -> Channel {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.addr));
-        endpoint.expect("a good address").connect().await.expect("a connection")
+        endpoint.expect("a valid address").connect().await.expect("a connection")
     }
 
     pub async fn status(&self) -> admin::GetStatusResponse {
@@ -168,11 +171,12 @@ impl Rig {
         PipelineServiceClient::new(self.channel.clone())
     }
 
-    /// Creates a family in [`TENANT`], and returns the holder of its first token.
+    /// Creates a family in [`TENANT`], and returns the client-side state of its first token.
+    /// `number` determines the family id and the request id.
     pub async fn family(&self, number: u8) -> TokenHolder {
         let holder = TokenHolder::first(number);
         let request = create(number, &holder);
-        let created = self.tokens().create_family(with_deadline(request)).await.expect("an answer");
+        let created = self.tokens().create_family(with_deadline(request)).await.expect("a response");
         match created.into_inner().outcome {
             Some(v1::create_family_response::Outcome::Created(token)) => holder.with_issued(&token),
             other => panic!("the family was not created: {other:?}"),
@@ -190,7 +194,7 @@ impl Rig {
     pub async fn stop(mut self) -> TempDir {
         self.request_stop();
         let ended = tokio::time::timeout(TEST_TIMEOUT, self.running).await;
-        ended.expect("it stops in time").expect("no panic").expect("it stops cleanly");
+        ended.expect("the server stops in time").expect("no panic").expect("a clean shutdown");
         self.dir
     }
 }
@@ -214,6 +218,7 @@ pub fn id(number: u8) -> Bytes {
     Bytes::from(vec![number; 16])
 }
 
+/// Returns the `request` field of a write, with a request id that is derived from `number`.
 pub fn name(number: u8) -> Option<v1::RequestName> {
     Some(v1::RequestName { id: id(number), age_ms: 0 })
 }
@@ -221,7 +226,9 @@ pub fn name(number: u8) -> Option<v1::RequestName> {
 /// The client-side state of one refresh token.
 #[derive(Clone)]
 pub struct TokenHolder {
+    /// The number from which the family id is derived.
     pub family: u8,
+    /// The number from which the token's secret is derived.
     pub secret: u8,
     pub token: v1::PresentedToken,
 }
@@ -233,7 +240,7 @@ impl TokenHolder {
         Self { family, secret: 0, token }
     }
 
-    /// Fills in the token that the server issued for this holder's secret.
+    /// Completes this holder's token with the key id, generation and MAC that the server issued.
     pub fn with_issued(mut self, issued: &v1::IssuedToken) -> Self {
         self.token.kid = issued.kid;
         self.token.generation = issued.generation;
@@ -285,7 +292,7 @@ impl TokenHolder {
     }
 }
 
-/// Digest of secret number `secret` of a family.
+/// Returns the digest of a test secret that is derived from the numbers `family` and `secret`.
 fn digest(family: u8, secret: u8) -> Bytes {
     let mut bytes = [family; 32];
     bytes[31] = secret;
@@ -306,7 +313,7 @@ pub fn create(number: u8, holder: &TokenHolder) -> v1::CreateFamilyRequest {
     }
 }
 
-/// Builds a `CreateFamily` request for tests that need no holder.
+/// Builds a `CreateFamily` request for tests that never present the family's token.
 pub fn create_family_request(number: u8) -> v1::CreateFamilyRequest {
     create(number, &TokenHolder::first(number))
 }
@@ -329,5 +336,5 @@ pub fn rotated(response: v1::RotateResponse) -> v1::IssuedToken {
 
 /// Returns [`TENANT`] as a validated id.
 pub fn tenant() -> TenantId {
-    TenantId::new(TENANT).expect("a good name")
+    TenantId::new(TENANT).expect("a valid tenant name")
 }

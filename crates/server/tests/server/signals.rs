@@ -30,14 +30,17 @@ pub async fn start() -> Rig {
     start_in(dir, config).await
 }
 
+/// Starts a node with `config`, creates the tenant, and gives it an issuer.
 pub async fn start_in(dir: TempDir, config: Config) -> Rig {
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
+
     let request = json!({ "tenant": "acme", "url": ISSUER, "endpoints": "https://jeton.example" });
     let deadline = Instant::now() + TEST_TIMEOUT;
-    // The cluster reaches the level that issuers require shortly after the node starts serving.
+    // Retry, because issuers require a level that the cluster reaches only shortly after the node
+    // starts serving.
     while call(rig.addr, "/admin/v1/SignalService/SetIssuer", &request).await.status != 200 {
-        assert!(Instant::now() < deadline, "issuers are known in time");
+        assert!(Instant::now() < deadline, "timed out setting the issuer");
         sleep(Duration::from_millis(20)).await;
     }
     rig
@@ -49,6 +52,7 @@ pub async fn send_json(rig: &Rig, method: &str, path: &str, body: &Value) -> Htt
     web::request(rig.addr, method, path, &headers, body.as_bytes()).await
 }
 
+/// Sends a JSON call, asserts that its status is 200, and returns the response body.
 pub async fn call_ok(rig: &Rig, path: &str, body: Value) -> Value {
     let response = call(rig.addr, path, &body).await;
     assert_eq!(response.status, 200, "{response:?}");
@@ -62,6 +66,7 @@ async fn sign_in_and_out(rig: &Rig, session: &str) {
     call_ok(rig, "/v1/SessionService/EndSession", ended).await;
 }
 
+/// Decodes the header (`index` 0) or the claims (`index` 1) of a JWT, without verifying it.
 pub fn decode_jwt_part(token: &str, index: usize) -> Value {
     let part = token.split('.').nth(index).expect("a signed token has three parts");
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).expect("base64")).expect("JSON")
@@ -75,7 +80,7 @@ fn claims(token: &str) -> Value {
 async fn published_key_ids(rig: &Rig) -> Vec<String> {
     let keys = get(rig.addr, "/t/acme/jwks.json").await.json();
     let keys = keys["keys"].as_array().expect("keys").iter();
-    keys.map(|key| key["kid"].as_str().expect("a name").to_owned()).collect()
+    keys.map(|key| key["kid"].as_str().expect("a key id").to_owned()).collect()
 }
 
 /// Starts a receiver whose response is `respond(call_index)`. Returns its URL and a log with the
@@ -87,23 +92,25 @@ async fn spawn_scripted_receiver(
     let url = format!("http://{}/events", listener.local_addr().expect("an address"));
     let received = Arc::new(Mutex::new(Vec::new()));
     let call_log = Arc::clone(&received);
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let Ok(Some(call)) = Call::receive(stream).await else { continue };
             let mut authorization =
                 call.head.lines().filter_map(|line| line.strip_prefix("authorization: "));
-            let call_index = call_log.lock().expect("nobody panics").len();
+
+            let call_index = call_log.lock().expect("not poisoned").len();
             let (status, response_body) = respond(call_index);
             let line =
                 format!("{status} {} {}", authorization.next().unwrap_or_default(), call.body);
-            call.respond(status, response_body).await.expect("the node waits for it");
-            call_log.lock().expect("nobody panics").push(line);
+            call.respond(status, response_body).await.expect("the node is still connected");
+            call_log.lock().expect("not poisoned").push(line);
         }
     });
     (url, received)
 }
 
-/// A call to a receiver.
+/// One push request that a mock receiver got from the node.
 #[derive(Debug, Clone)]
 pub struct ReceivedCall {
     /// The response status, or 0 if the receiver has not responded.
@@ -144,6 +151,7 @@ async fn spawn_slow_receiver(
     let calls = Calls::default();
     let respond = Arc::new(respond);
     let call_log = Arc::clone(&calls);
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let call_log = Arc::clone(&call_log);
@@ -154,16 +162,18 @@ async fn spawn_slow_receiver(
                 let response = respond(&claims);
                 let received_at = Instant::now();
                 let head = call.head.clone();
+
                 let status = response.unwrap_or_default();
-                call_log.lock().expect("nobody panics").push(ReceivedCall {
+                call_log.lock().expect("not poisoned").push(ReceivedCall {
                     status,
                     claims,
                     head,
                     received_at,
                 });
+
                 sleep(delay).await;
                 match response {
-                    Some(status) => drop(call.respond(status, "so it is").await),
+                    Some(status) => drop(call.respond(status, "mock response").await),
                     None => std::future::pending().await,
                 }
             });
@@ -175,7 +185,7 @@ async fn spawn_slow_receiver(
 /// Waits until the received calls satisfy `condition`.
 pub async fn wait_for_calls(calls: &Calls, condition: impl Fn(&[ReceivedCall]) -> bool) {
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while !condition(&calls.lock().expect("nobody panics")) {
+    while !condition(&calls.lock().expect("not poisoned")) {
         assert!(Instant::now() < deadline, "{:?}", calls.lock());
         sleep(Duration::from_millis(20)).await;
     }
@@ -199,7 +209,8 @@ pub async fn create_and_end_session(rig: &Rig, user: &str, session: &str) {
     call_ok(rig, "/v1/SessionService/EndSession", ended).await;
 }
 
-/// Polls `ListStreams` until the only stream's `problem` satisfies `condition`, and returns it.
+/// Polls `ListStreams` until the `problem` field of the tenant's only stream satisfies `condition`.
+/// Returns that field.
 async fn wait_for_problem(rig: &Rig, condition: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
@@ -219,6 +230,8 @@ async fn a_receiver_that_hangs_for_one_user_gets_the_events_of_all_others() {
     let (url, calls) =
         spawn_receiver(|claims| (!claims.to_string().contains("alice")).then_some(202)).await;
     create_push_stream(&rig, &url).await;
+
+    // The push of alice's first event never gets a response.
     create_and_end_session(&rig, "alice", "a1").await;
     wait_for_calls(&calls, |calls| calls.len() == 1).await;
     for session in ["b1", "b2"] {
@@ -226,8 +239,9 @@ async fn a_receiver_that_hangs_for_one_user_gets_the_events_of_all_others() {
         create_and_end_session(&rig, "bob", session).await;
         wait_for_calls(&calls, |calls| calls.iter().any(|call| call.session() == session)).await;
     }
-    // Bob's events arrived while the first call was still waiting for its response.
-    let calls = calls.lock().expect("nobody panics").clone();
+
+    // Bob's events were delivered, while alice's later events wait behind her first one.
+    let calls = calls.lock().expect("not poisoned").clone();
     let sessions: Vec<_> = calls.iter().map(ReceivedCall::session).collect();
     assert_eq!(sessions, ["a1", "b1", "b2"]);
     rig.stop().await;
@@ -244,19 +258,25 @@ async fn push_failure_for_one_user_is_reported_and_retried() {
     })
     .await;
     let id = create_push_stream(&rig, &url).await;
+
+    // The node retries alice's event, and delivers bob's in the meantime.
     create_and_end_session(&rig, "alice", "a1").await;
     wait_for_calls(&calls, |calls| calls.len() > 2).await;
     create_and_end_session(&rig, "bob", "b1").await;
     wait_for_calls(&calls, |calls| calls.iter().any(ReceivedCall::is_accepted)).await;
+
+    // The stream's status and the metrics report the failure.
     let problem = wait_for_problem(&rig, |problem| problem["refused"] == 1).await;
     assert_eq!(
         (&problem["event"], &problem["allWait"]),
         (&json!("session-revoked"), &json!(false))
     );
     let reason = problem["reason"].as_str().expect("a reason");
-    assert!(reason.starts_with("503") && reason.ends_with("so it is"), "{reason}");
+    assert!(reason.starts_with("503") && reason.ends_with("mock response"), "{reason}");
     let metrics = get(rig.addr, "/metrics").await.body;
     assert!(metrics.contains("jeton_signals_refused_total{reason=\"503\"}"), "{metrics}");
+
+    // Repair the receiver. Saving the stream unchanged makes the node retry at once.
     is_repaired.store(true, Ordering::Release);
     let again = json!({ "stream": { "tenant": "acme", "id": id } });
     call_ok(&rig, "/admin/v1/SignalService/SetStream", again).await;
@@ -275,12 +295,15 @@ async fn one_refused_event_of_a_hundred_does_not_block_the_rest() {
     let (url, calls) =
         spawn_receiver(move |claims| Some(if refuses(claims) { 500 } else { 202 })).await;
     create_push_stream(&rig, &url).await;
+
     let sessions: Vec<_> = (0..100).map(|number| format!("s{number}")).collect();
     let create_request = sessions.iter().map(|session| {
         let create_request = json!({ "tenant": "acme", "session": session, "subject": "alice" });
         call_ok(&rig, "/v1/SessionService/CreateSession", create_request)
     });
     futures::future::join_all(create_request).await;
+
+    // Cause 100 events: 99 for alice and one for bob. The receiver refuses only `s7`.
     let revocation = json!({ "tenant": "acme", "subject": "alice", "exceptSessions": ["s99"] });
     call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
     create_and_end_session(&rig, "bob", "b1").await;
@@ -313,6 +336,7 @@ async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
         let (url, calls) = spawn_slow_receiver(Duration::from_millis(delay_ms), respond).await;
         receivers.push((name, create_push_stream(&rig, &url).await, calls));
     }
+
     let mut ended = Vec::new();
     for number in 0..100 {
         let user = format!("user{}", number % 20);
@@ -321,9 +345,12 @@ async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
         ended.push((session, Instant::now()));
         sleep(Duration::from_millis(20)).await;
     }
+
+    // Check the first three receivers. Only the events that a receiver refuses may take longer than
+    // a second: none, the five of `user7`, and `s50`.
     sleep(Duration::from_secs(1)).await;
     for ((name, _, calls), missing) in receivers.iter().zip([0, 5, 1]) {
-        let calls = calls.lock().expect("nobody panics").clone();
+        let calls = calls.lock().expect("not poisoned").clone();
         let mut late = Vec::new();
         for (session, ended_at) in &ended {
             let first = calls.iter().find(|call| call.is_accepted() && call.session() == session);
@@ -333,13 +360,15 @@ async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
         }
         assert_eq!(late.len(), missing, "{name}: {late:?}");
     }
+
+    // Once the receivers stop refusing, all five must get every event.
     is_repaired.store(true, Ordering::Release);
     for (name, id, calls) in &receivers {
         let again = json!({ "stream": { "tenant": "acme", "id": id } });
         call_ok(&rig, "/admin/v1/SignalService/SetStream", again).await;
         let deadline = Instant::now() + 2 * TEST_TIMEOUT;
-        while accepted_sessions(&calls.lock().expect("nobody panics")).len() < ended.len() {
-            assert!(Instant::now() < deadline, "{name} lacks some");
+        while accepted_sessions(&calls.lock().expect("not poisoned")).len() < ended.len() {
+            assert!(Instant::now() < deadline, "receiver `{name}` is missing events");
             sleep(Duration::from_millis(50)).await;
         }
     }
@@ -357,10 +386,13 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
         config.chaos_clock_offset_file = offset.clone();
         config
     };
+
     let is_up = Arc::new(AtomicBool::new(false));
     let up = Arc::clone(&is_up);
     let (url, calls) =
         spawn_receiver(move |_| Some(if up.load(Ordering::Acquire) { 202 } else { 503 })).await;
+
+    // Four users log out while the receiver is down.
     let config = with_clock(&dir);
     let rig = start_in(dir, config).await;
     create_push_stream(&rig, &url).await;
@@ -369,17 +401,22 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
     }
     let problem = wait_for_problem(&rig, |problem| problem["allWait"] == true).await;
     assert!(problem["reason"].as_str().expect("a reason").starts_with("503"), "{problem}");
+
+    // Restart the node with its clock an hour ahead, and bring the receiver up.
     let dir = rig.stop().await;
-    #[allow(clippy::disallowed_methods, reason = "it is the clock of the test")]
-    std::fs::write(&offset, "3600000").expect("the clock goes ahead");
+    #[allow(clippy::disallowed_methods, reason = "this file sets the test's clock offset")]
+    std::fs::write(&offset, "3600000").expect("the clock offset is written");
     is_up.store(true, Ordering::Release);
     let config = with_clock(&dir);
     let rig = Rig::start_with(dir, config).await;
+
     wait_for_calls(&calls, |calls| accepted_sessions(calls).len() == 4).await;
-    let calls = calls.lock().expect("nobody panics").clone();
+    let calls = calls.lock().expect("not poisoned").clone();
     let accepted: Vec<_> = calls.iter().filter(|call| call.is_accepted()).collect();
     let users: Vec<_> = accepted.iter().map(|call| call.session()).collect();
-    assert_eq!(users, ["alice", "bob", "carol", "dave"], "all of them, in order");
+    assert_eq!(users, ["alice", "bob", "carol", "dave"], "all events arrive in order");
+
+    // Each event was signed (`iat`) about an hour after it happened (`toe`).
     let late = |claims: &Value| claims["iat"].as_u64() > claims["toe"].as_u64().map(|s| s + 3_500);
     assert!(accepted.iter().all(|call| late(&call.claims)), "{accepted:?}");
     rig.stop().await;
@@ -389,7 +426,7 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
 async fn wait_for_call_count(received: &Mutex<Vec<String>>, times: usize) -> Vec<String> {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let so_far = received.lock().expect("nobody panics").clone();
+        let so_far = received.lock().expect("not poisoned").clone();
         if so_far.len() >= times {
             return so_far;
         }
@@ -403,8 +440,10 @@ async fn poll(rig: &Rig, stream: &str, mut body: Value) -> (BTreeMap<String, Val
     if body.get("returnImmediately").is_none() {
         body["returnImmediately"] = true.into();
     }
+
     let response = send_json(rig, "POST", &format!("/t/acme/ssf/poll/{stream}"), &body).await;
     assert_eq!(response.status, 200, "{response:?}");
+
     let response = response.json();
     let sets = response["sets"].as_object().expect("events").iter();
     let sets = sets.map(|(jti, token)| (jti.clone(), claims(token.as_str().expect("text"))));
@@ -414,7 +453,7 @@ async fn poll(rig: &Rig, stream: &str, mut body: Value) -> (BTreeMap<String, Val
 async fn create_stream(rig: &Rig, request: Value) -> String {
     let created = send_json(rig, "POST", STREAM_PATH, &request).await;
     assert_eq!(created.status, 201, "{created:?}");
-    created.json()["stream_id"].as_str().expect("a name").to_owned()
+    created.json()["stream_id"].as_str().expect("a stream id").to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -424,6 +463,7 @@ async fn a_receiver_finds_the_transmitter_by_its_issuer() {
     assert_eq!((&found["issuer"], &found["spec_version"]), (&json!(ISSUER), &json!("1_0")));
     assert_eq!(found["configuration_endpoint"], "https://jeton.example/t/acme/ssf/stream");
     assert_eq!(get(rig.addr, "/.well-known/ssf-configuration").await.status, 404);
+
     let keys = get(rig.addr, "/t/acme/jwks.json").await;
     assert_eq!(keys.header("access-control-allow-origin"), Some("*"));
     let first = keys.json()["keys"][0]["kid"].clone();
@@ -433,8 +473,8 @@ async fn a_receiver_finds_the_transmitter_by_its_issuer() {
     let keys = get(rig.addr, "/t/acme/jwks.json").await.json();
     let kids: Vec<_> =
         keys["keys"].as_array().expect("keys").iter().map(|key| &key["kid"]).collect();
-    assert_eq!((kids.len(), kids[0]), (2, &first), "the next one is published before it signs");
-    assert!(!keys.to_string().contains("\"d\""), "a private key is shown to nobody");
+    assert_eq!((kids.len(), kids[0]), (2, &first), "the new key is published in advance");
+    assert!(!keys.to_string().contains("\"d\""), "the JWKS must not contain a private key");
     assert_eq!(get(rig.addr, "/t/other/jwks.json").await.status, 404);
 
     // An issuer URL may end with a slash, and clients compare it verbatim.
@@ -453,6 +493,8 @@ async fn events_and_status_lists_are_signed_with_the_active_key() {
     let id = create_stream(&rig, json!({})).await;
     let track = json!({ "tenant": "acme", "claims": { "subject": "alice" } });
     call_ok(&rig, "/v1/RevocationService/TrackAccessToken", track).await;
+
+    // Returns the ids of the keys that sign a new event and the status list.
     let signed_by = async || {
         let verify = json!({ "stream_id": id });
         assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
@@ -464,18 +506,21 @@ async fn events_and_status_lists_are_signed_with_the_active_key() {
         sleep(Duration::from_millis(100)).await;
         let list = get(rig.addr, "/t/acme/status-lists/0").await.body;
         [event, &list]
-            .map(|token| decode_jwt_part(token, 0)["kid"].as_str().expect("a name").to_owned())
+            .map(|token| decode_jwt_part(token, 0)["kid"].as_str().expect("a key id").to_owned())
     };
+
     let first = published_key_ids(&rig).await;
     assert_eq!(signed_by().await, [&*first[0], &*first[0]]);
+
+    // Rotate the key without a publication delay, so that the new key signs at once.
     let next = json!({ "tenant": "acme", "newKey": true, "publishAheadMs": "0" });
     call_ok(&rig, "/admin/v1/SignalService/SetIssuer", next).await;
     let both = published_key_ids(&rig).await;
     assert_eq!((both.len(), &both[0]), (2, &first[0]));
     assert_eq!(signed_by().await, [&*both[1], &*both[1]]);
 
-    // After the issuer is replaced because its key was lost or stolen, the tenant serves nothing
-    // signed with an old key.
+    // Replace the issuer, as an operator would after its key was lost or stolen. The tenant must
+    // then serve nothing that is signed with an old key.
     let removal = json!({ "tenant": "acme" });
     call_ok(&rig, "/admin/v1/SignalService/RemoveIssuer", removal).await;
     sleep(Duration::from_millis(100)).await;
@@ -486,6 +531,8 @@ async fn events_and_status_lists_are_signed_with_the_active_key() {
     let last = published_key_ids(&rig).await;
     assert!(last.len() == 1 && !both.contains(&last[0]));
     assert_eq!(signed_by().await, [&*last[0], &*last[0]]);
+
+    // A key id may only be given together with a private key.
     let named = json!({ "tenant": "acme", "keyId": "2027" });
     let response = call(rig.addr, "/admin/v1/SignalService/SetIssuer", &named).await;
     assert!(response.status == 400 && response.body.contains("privateKey"), "{response:?}");
@@ -503,16 +550,19 @@ async fn push_is_retried_with_the_same_credentials_after_an_authentication_failu
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url,
                            "authorization_header": "Bearer one" });
     let id = create_stream(&rig, json!({ "delivery": delivery })).await;
-    // The GET response omits the authorization header, so the PUT request omits it too.
+
+    // Read the stream's configuration and write it back. The GET response omits the authorization
+    // header, so the PUT request omits it too. The node must keep the stored header.
     let path = format!("{STREAM_PATH}?stream_id={id}");
     let mut stream_config = send_json(&rig, "GET", &path, &Value::Null).await.json();
     stream_config["description"] = "mail".into();
     assert_eq!(send_json(&rig, "PUT", STREAM_PATH, &stream_config).await.status, 200);
+
     sign_in_and_out(&rig, "one").await;
     let calls = wait_for_call_count(&received, 2).await;
     assert!(calls[0].starts_with("400 bearer one ") && calls[1].starts_with("202 bearer one "));
     let jti = |call: &str| claims(call.rsplit(' ').next().expect("a token"))["jti"].clone();
-    assert_eq!(jti(&calls[0]), jti(&calls[1]), "the same event");
+    assert_eq!(jti(&calls[0]), jti(&calls[1]), "the retry sends the same event");
     rig.stop().await;
 }
 
@@ -526,6 +576,7 @@ async fn refused_event_does_not_block_later_events() {
     for session in ["one", "two"] {
         sign_in_and_out(&rig, session).await;
     }
+
     let calls = wait_for_call_count(&received, 3).await;
     let attempts = calls.iter().map(|call| {
         let claims = claims(call.rsplit(' ').next().expect("a token"));
@@ -543,11 +594,13 @@ async fn refused_event_does_not_block_later_events() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_account_disabled_event_is_not_retried_after_account_enabled() {
     let rig = start().await;
-    // The first call is refused, and would be repeated after the second one.
+    // The receiver refuses the `account-disabled` event. Retrying that event after
+    // `account-enabled` would leave the account disabled at the receiver.
     let (url, received) =
         spawn_scripted_receiver(|call_index| (if call_index == 0 { 403 } else { 202 }, "")).await;
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
     create_stream(&rig, json!({ "delivery": delivery })).await;
+
     let alice = json!({ "tenant": "acme", "what": { "subject": "alice" } });
     call_ok(&rig, "/v1/RevocationService/Suspend", alice.clone()).await;
     wait_for_call_count(&received, 1).await;
@@ -555,10 +608,11 @@ async fn refused_account_disabled_event_is_not_retried_after_account_enabled() {
     wait_for_call_count(&received, 2).await;
     sign_in_and_out(&rig, "one").await;
     let calls = wait_for_call_count(&received, 3).await;
+
     let events = calls.iter().map(|call| {
         let claims = claims(call.rsplit(' ').next().expect("a token"));
         let events = claims["events"].as_object().expect("events").clone();
-        let event = events.keys().next().expect("one").rsplit('/').next().map(str::to_owned);
+        let event = events.keys().next().expect("an event").rsplit('/').next().map(str::to_owned);
         event.expect("a name")
     });
     let events: Vec<_> = events.collect();
@@ -571,6 +625,8 @@ async fn suspending_one_login_does_not_send_account_disabled() {
     let rig = start().await;
     let id = create_stream(&rig, json!({})).await;
     rig.family(1).await;
+
+    // The family id is that of family 1, in base64.
     let login = json!({ "tenant": "acme", "what": { "familyId": "AQEBAQEBAQEBAQEBAQEBAQ==" } });
     for method in ["Suspend", "Resume"] {
         call_ok(&rig, &format!("/v1/RevocationService/{method}"), login.clone()).await;
@@ -587,14 +643,18 @@ async fn revocations_of_a_device_and_of_everybody_send_logouts() {
     let (url, received) = spawn_scripted_receiver(|_| (200, "")).await;
     let stream = json!({ "tenant": "acme", "id": "web", "logoutUrl": url });
     call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
+
     let criteria =
         [("device", json!("phone")), ("wholeTenant", json!(true)), ("allUsers", json!(true))];
     for (number, (name, value)) in criteria.into_iter().enumerate() {
         let create_request =
             json!({ "tenant": "acme", "session": name, "subject": "bob", "device": "phone" });
         call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
+
+        // Touching the session records that the client `web` takes part in it.
         let touch = json!({ "tenant": "acme", "session": name, "client": "web" });
         call_ok(&rig, "/v1/SessionService/TouchSession", touch).await;
+
         let revocation = json!({ "tenant": "acme", name: value });
         call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
         let calls = wait_for_call_count(&received, number + 1).await;
@@ -612,10 +672,12 @@ async fn a_logout_that_failed_is_sent_again_after_the_others() {
             .as_str()
             .map(str::to_owned)
     };
+
     let (url, received) =
         spawn_scripted_receiver(|call_index| (if call_index == 0 { 400 } else { 200 }, "")).await;
     let stream = json!({ "tenant": "acme", "id": "web", "logoutUrl": url });
     call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
+
     for session in ["one", "two"] {
         let create_request = json!({ "tenant": "acme", "session": session, "subject": "alice" });
         call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
@@ -626,6 +688,7 @@ async fn a_logout_that_failed_is_sent_again_after_the_others() {
         let ended = json!({ "tenant": "acme", "session": session });
         call_ok(&rig, "/v1/SessionService/EndSession", ended).await;
     }
+
     let calls = wait_for_call_count(&received, 3).await;
     let attempt = |call: &String| {
         let (status, body) = call.split_once(' ').expect("a status");
@@ -634,6 +697,7 @@ async fn a_logout_that_failed_is_sent_again_after_the_others() {
     let attempts: Vec<_> = calls.iter().map(attempt).collect();
     let want = [("400", "one"), ("200", "two"), ("200", "one")];
     assert_eq!(attempts, want.map(|(status, sid)| (status.to_owned(), sid.to_owned())));
+
     // Clients reject a `jti` that they have seen, so the retry needs a new one.
     let claims_at = |nth: usize| {
         let (_, token) = calls[nth].rsplit_once('=').expect("a form");
@@ -642,7 +706,8 @@ async fn a_logout_that_failed_is_sent_again_after_the_others() {
     assert_ne!(claims_at(0)["jti"], claims_at(2)["jti"]);
     assert_eq!(claims_at(0)["sub"], "alice");
 
-    // With pairwise subjects, the client knows alice by another name.
+    // A client with pairwise subjects knows alice by a different id, so its logout token must
+    // contain only `sid`, and no `sub`.
     let pairwise = json!({ "tenant": "acme", "id": "web", "pairwise": true });
     let set = json!({ "stream": pairwise });
     call_ok(&rig, "/admin/v1/SignalService/SetStream", set).await;
@@ -652,6 +717,7 @@ async fn a_logout_that_failed_is_sent_again_after_the_others() {
     call_ok(&rig, "/v1/SessionService/TouchSession", touch).await;
     let revocation = json!({ "tenant": "acme", "subject": "alice" });
     call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
+
     let calls = wait_for_call_count(&received, 4).await;
     let (_, token) = calls[3].rsplit_once('=').expect("a form");
     let logout = claims(token);
@@ -672,6 +738,7 @@ async fn streams_can_be_created_updated_and_deleted() {
     let poll_url = format!("https://jeton.example/t/acme/ssf/poll/{id}");
     assert_eq!(stream_config["delivery"]["endpoint_url"], poll_url);
 
+    // PATCH changes only the given fields. An unknown event type is not delivered.
     let wanted = "https://schemas.openid.net/secevent/caep/event-type/credential-change";
     let change = json!({ "stream_id": id, "events_requested": [wanted, "https://unknown"] });
     let changed = send_json(&rig, "PATCH", STREAM_PATH, &change).await.json();
@@ -679,10 +746,13 @@ async fn streams_can_be_created_updated_and_deleted() {
         (&changed["events_delivered"], &changed["description"]),
         (&json!([wanted]), &json!("mail"))
     );
+
+    // PUT resets the omitted fields to their defaults.
     let replaced = send_json(&rig, "PUT", STREAM_PATH, &json!({ "stream_id": id })).await.json();
     let all = &replaced["events_supported"];
     assert_eq!((&replaced["events_requested"], &replaced["description"]), (all, &Value::Null));
 
+    // Invalid requests get the right status.
     for (method, path, body, status) in [
         ("PATCH", STREAM_PATH, json!({ "stream_id": id, "aud": "another" }), 400),
         ("PATCH", STREAM_PATH, json!({ "stream_id": "none" }), 404),
@@ -697,6 +767,8 @@ async fn streams_can_be_created_updated_and_deleted() {
         let response = send_json(&rig, method, path, &body).await;
         assert_eq!(response.status, status, "{method} {path} {body}: {response:?}");
     }
+
+    // The error message names the invalid field.
     let elsewhere = json!({ "delivery": { "endpoint_url": "https://rp.example/" } });
     let status = "/t/acme/ssf/status";
     for (path, body, message) in [
@@ -708,6 +780,8 @@ async fn streams_can_be_created_updated_and_deleted() {
         let response = send_json(&rig, "POST", path, &body).await;
         assert!(response.status == 400 && response.body.contains(message), "{body}: {response:?}");
     }
+
+    // A push URL needs an allowed host, and TLS.
     let push =
         |url: &str| json!({ "delivery": { "method": "urn:ietf:rfc:8935", "endpoint_url": url } });
     let refused = send_json(&rig, "POST", STREAM_PATH, &push("http://127.0.0.2/")).await;
@@ -722,7 +796,7 @@ async fn streams_can_be_created_updated_and_deleted() {
             .await
             .json()
             .as_array()
-            .expect("all")
+            .expect("a list of streams")
             .len(),
         2
     );
@@ -736,14 +810,18 @@ async fn streams_can_be_created_updated_and_deleted() {
 async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
     let rig = start().await;
     let path = "/admin/v1/SignalService/SetStream";
+
+    // Builds a `SetStream` request that sets the given fields of the stream `siem`.
     let set = |stream: Value| {
         let mut request = json!({ "tenant": "acme", "id": "siem" });
         request
             .as_object_mut()
             .expect("an object")
-            .extend(stream.as_object().cloned().expect("one"));
+            .extend(stream.as_object().cloned().expect("an object"));
         json!({ "stream": request })
     };
+
+    // Each of these requests is refused with the name of the invalid field.
     for (stream, field) in [
         (json!({ "status": "STREAM_STATUS_PAUSED" }), "stream.delivery"),
         (json!({ "pushUrl": "https://elsewhere.example/" }), "stream.delivery"),
@@ -754,6 +832,7 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
         let response = call(rig.addr, path, &set(stream)).await;
         assert!(response.status == 400 && response.body.contains(field), "{field}: {response:?}");
     }
+
     let created = json!({ "pushUrl": "https://rp.example/", "audience": "https://rp.example",
                        "events": ["session-revoked"] });
     let created = call_ok(&rig, path, set(created)).await["stream"].clone();
@@ -762,11 +841,15 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
         (&created["events"], &created["status"]),
         (&json!([event]), &json!("STREAM_STATUS_ENABLED"))
     );
+
+    // Pausing the stream leaves its other fields unchanged.
     let paused = call_ok(&rig, path, set(json!({ "status": "STREAM_STATUS_PAUSED" }))).await;
     let paused = paused["stream"].clone();
     for field in ["pushUrl", "audience", "events"] {
-        assert_eq!(paused[field], created[field], "{field} stays");
+        assert_eq!(paused[field], created[field], "{field} must not change");
     }
+
+    // An authorization header ("Bearer one") is valid for a push stream, but not for a logout URL.
     let mut request = set(json!({}));
     request["authorization"] = "QmVhcmVyIG9uZQ==".into();
     call_ok(&rig, path, request.clone()).await;
@@ -774,10 +857,13 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
     request["stream"] = logout;
     let response = call(rig.addr, path, &request).await;
     assert!(response.status == 400 && response.body.contains("only for streams"), "{response:?}");
+
+    // The filter `all` is reported as an empty list. The stream stays paused, so it falls behind.
     sign_in_and_out(&rig, "one").await;
     let all = call_ok(&rig, path, set(json!({ "events": ["all"] }))).await["stream"].clone();
     assert_eq!((&all["events"], &all["status"]), (&json!([]), &paused["status"]));
-    assert!(all["behindSinceUnixMs"].is_string(), "it has yet to receive a logout: {all}");
+    assert!(all["behindSinceUnixMs"].is_string(), "not behind: {all}");
+
     let removal = json!({ "tenant": "acme", "id": "none" });
     let response = call(rig.addr, "/admin/v1/SignalService/RemoveStream", &removal).await;
     assert!(
@@ -794,30 +880,38 @@ async fn events_come_in_order_until_they_are_acknowledged() {
     for session in ["one", "two", "three"] {
         sign_in_and_out(&rig, session).await;
     }
+
     let (first, more) = poll(&rig, &id, json!({ "maxEvents": 2 })).await;
     let sessions: Vec<_> = first.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
     assert!(sessions == ["one", "two"] && more, "{first:?}");
-    // The second event was accepted, the first was not.
+
+    // Acknowledge only the second event. The first event must be sent again.
     let jtis: Vec<_> = first.keys().cloned().collect();
     let (again, more) = poll(&rig, &id, json!({ "ack": [jtis[1]] })).await;
     let sessions: Vec<_> = again.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
     assert!(sessions == ["one", "three"] && !more, "{again:?}");
+
     // The resent event is signed again, so its `iat` may differ.
     let mut resent = again[&jtis[0]].clone();
     resent["iat"] = first[&jtis[0]]["iat"].clone();
-    assert_eq!(resent, first[&jtis[0]], "one name, one event");
+    assert_eq!(resent, first[&jtis[0]], "the same jti means the same event");
+
+    // Report an error for the first event, and acknowledge the third.
     let errors = json!({ &jtis[0]: { "err": "invalid_key", "description": "odd" } });
     let ack: Vec<_> = again.keys().skip(1).collect();
     let (rest, _) = poll(&rig, &id, json!({ "ack": ack, "setErrs": errors })).await;
-    assert_eq!(rest.len(), 0, "not at once: {rest:?}");
+    assert_eq!(rest.len(), 0, "resent without a backoff: {rest:?}");
     let problem = wait_for_problem(&rig, |problem| problem["refused"] == 1).await;
     assert_eq!((&problem["reason"], &problem["jti"]), (&json!("invalid_key odd"), &json!(jtis[0])));
+
+    // A long poll returns the refused event when its backoff has passed.
     let long_poll = json!({ "returnImmediately": false });
     let (again, _) = poll(&rig, &id, long_poll).await;
-    assert_eq!(again.keys().collect::<Vec<_>>(), [&jtis[0]], "the receiver may have it now");
+    assert_eq!(again.keys().collect::<Vec<_>>(), [&jtis[0]], "the refused event is resent");
     poll(&rig, &id, json!({ "ack": [jtis[0]] })).await;
     wait_for_problem(&rig, Value::is_null).await;
 
+    // A verification request causes an event that repeats the request's `state`.
     let verify = json!({ "stream_id": id, "state": "so" });
     assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
     let (events, _) = poll(&rig, &id, json!({})).await;
@@ -835,10 +929,15 @@ async fn events_are_acknowledged_in_any_order_and_without_a_request_for_more() {
     for session in 0..12 {
         sign_in_and_out(&rig, &session.to_string()).await;
     }
+
     let (events, _) = poll(&rig, &id, json!({})).await;
     let jtis: Vec<_> = events.keys().cloned().collect();
+
+    // Acknowledge the last four events. `maxEvents: 0` fetches no events.
     let (none, more) = poll(&rig, &id, json!({ "ack": jtis[8..], "maxEvents": 0 })).await;
     assert!(none.is_empty() && more);
+
+    // Invalid ids in `ack` are ignored.
     let (rest, _) = poll(&rig, &id, json!({ "ack": ["nonsense", "1.2.3", ""] })).await;
     assert_eq!(rest.into_keys().collect::<Vec<_>>(), jtis[..8]);
     poll(&rig, &id, json!({ "ack": jtis[..8], "maxEvents": 0 })).await;
@@ -854,10 +953,13 @@ async fn a_cutoff_with_exceptions_sends_one_event_for_each_session_that_it_ended
         let create_request = json!({ "tenant": "acme", "session": session, "subject": "alice" });
         call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
     }
+
+    // The second, identical revocation must not cause another event.
     let revocation = json!({ "tenant": "acme", "subject": "alice", "exceptSessions": ["desk"] });
     for _ in 0..2 {
         call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation.clone()).await;
     }
+
     let (events, _) = poll(&rig, &id, json!({})).await;
     let ended: Vec<_> = events.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
     assert_eq!(ended, ["phone"], "{events:?}");
@@ -869,6 +971,7 @@ async fn long_poll_waits_for_events_and_paused_stream_retains_them() {
     let rig = start().await;
     let id = create_stream(&rig, json!({})).await;
     let set = |status: &str| json!({ "stream_id": id, "status": status, "reason": "moving" });
+
     let long_poll = json!({ "returnImmediately": false });
     let (events, ()) = tokio::join!(poll(&rig, &id, long_poll), async {
         sign_in_and_out(&rig, "one").await;
@@ -877,22 +980,24 @@ async fn long_poll_waits_for_events_and_paused_stream_retains_them() {
     let ack: Vec<_> = events.0.keys().collect();
     poll(&rig, &id, json!({ "ack": ack })).await;
 
+    // A paused stream retains its events until it is enabled again.
     let paused = send_json(&rig, "POST", "/t/acme/ssf/status", &set("paused")).await.json();
     assert_eq!((&paused["status"], &paused["reason"]), (&json!("paused"), &json!("moving")));
     sign_in_and_out(&rig, "two").await;
     assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0);
     send_json(&rig, "POST", "/t/acme/ssf/status", &set("enabled")).await;
     let (events, _) = poll(&rig, &id, json!({})).await;
-    assert_eq!(events.len(), 1, "it was held: {events:?}");
+    assert_eq!(events.len(), 1, "the paused stream lost the event: {events:?}");
 
+    // A disabled stream drops its events.
     send_json(&rig, "POST", "/t/acme/ssf/status", &set("disabled")).await;
     let verify = json!({ "stream_id": id });
     assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
     sign_in_and_out(&rig, "three").await;
     send_json(&rig, "POST", "/t/acme/ssf/status", &set("enabled")).await;
-    assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0, "no receiver gets it");
+    assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0, "the events were dropped");
 
-    // The receiver gets an event about the operator's change.
+    // When an operator changes the stream's status, the receiver gets a `stream-updated` event.
     let stream =
         json!({ "tenant": "acme", "id": id, "poll": true, "status": "STREAM_STATUS_PAUSED" });
     call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
@@ -909,12 +1014,15 @@ async fn erasure_removes_the_subject_from_an_event_but_keeps_its_jti() {
     let id = create_stream(&rig, json!({})).await;
     sign_in_and_out(&rig, "one").await;
     let (before, _) = poll(&rig, &id, json!({})).await;
+
+    // An erasure can take several calls. Repeat it until no page token is returned.
     let erase = json!({ "tenant": "acme", "subject": "alice" });
     let mut erased = call_ok(&rig, "/v1/SubjectService/EraseSubject", erase.clone()).await;
     while let Some(next) = erased["nextPageToken"].as_str().filter(|next| !next.is_empty()) {
         let again = json!({ "tenant": "acme", "subject": "alice", "pageToken": next });
         erased = call_ok(&rig, "/v1/SubjectService/EraseSubject", again).await;
     }
+
     let (after, _) = poll(&rig, &id, json!({ "maxEvents": 1 })).await;
     assert_eq!(before.keys().next(), after.keys().next());
     let event = after.values().next().expect("the same event");
@@ -932,11 +1040,13 @@ async fn erasure_does_not_send_account_enabled() {
     let id = create_stream(&rig, json!({})).await;
     let suspend = json!({ "tenant": "acme", "what": { "subject": "alice" } });
     call_ok(&rig, "/v1/RevocationService/Suspend", suspend).await;
+
     for (subject, is_suspended) in [("alice", true), ("bob", false)] {
         let erase = json!({ "tenant": "acme", "subject": subject });
         let erased = call_ok(&rig, "/v1/SubjectService/EraseSubject", erase).await;
         assert_eq!(erased["stillSuspended"] == true, is_suspended, "{erased}");
     }
+
     let events = format!("{:?}", poll(&rig, &id, json!({})).await.0);
     assert!(events.contains("account-disabled") && !events.contains("account-enabled"), "{events}");
     rig.stop().await;
@@ -955,14 +1065,17 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
     let slots = [slot.clone(), call_ok(&rig, path, track("bob")).await["place"].clone()];
 
     let empty_claims = json!({ "tenant": "acme", "claims": {} });
-    assert_eq!(call(rig.addr, path, &empty_claims).await.status, 400, "nothing could revoke it");
+    assert_eq!(call(rig.addr, path, &empty_claims).await.status, 400, "claims are required");
 
+    // The list's `ttl` (40 s) and the HTTP cache time (20 s) add up to one minute.
     let list = "/t/acme/status-lists/0";
     let first = get(rig.addr, list).await;
     assert_eq!(first.header("content-type"), Some("application/statuslist+jwt"));
-    assert_eq!(first.header("cache-control"), Some("public, max-age=20"), "a minute in all");
+    assert_eq!(first.header("cache-control"), Some("public, max-age=20"), "HTTP cache time");
     let before = claims(&first.body);
     assert_eq!((&before["sub"], &before["ttl"]), (&slot["uri"], &json!(40)));
+
+    // Decompresses a status list, and returns the bits of alice's and bob's tokens.
     let denied = |claims: &Value| {
         let packed = claims["status_list"]["lst"].as_str().expect("a list");
         let packed = URL_SAFE_NO_PAD.decode(packed).expect("base64");
@@ -974,23 +1087,28 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
         })
     };
     assert_eq!(denied(&before), [false, false]);
+
+    // The gzip form is sent in full, even with the ETag of the uncompressed form.
     let tag = first.header("etag").expect("a tag").to_owned();
     let packed = [("Accept-Encoding", "br, gzip;q=0.5"), ("If-None-Match", tag.as_str())];
     let packed = web::head(rig.addr, "GET", list, &packed).await;
     assert!(packed.contains("content-encoding: gzip") && packed.contains("vary: accept-encoding"));
+
+    // An unchanged list still has the same ETag a second later.
     let conditional_headers = [("If-None-Match", tag.as_str())];
     sleep(Duration::from_millis(1_100)).await;
     assert_eq!(web::request(rig.addr, "GET", list, &conditional_headers, b"").await.status, 304);
 
     let revoke = json!({ "tenant": "acme", "subject": "alice" });
     call_ok(&rig, "/v1/RevocationService/RevokeWhere", revoke).await;
+
     let deadline = Instant::now() + TEST_TIMEOUT;
     while web::request(rig.addr, "GET", list, &conditional_headers, b"").await.status == 304 {
-        assert!(Instant::now() < deadline, "it is made again");
+        assert!(Instant::now() < deadline, "the status list was never rebuilt");
         sleep(Duration::from_millis(50)).await;
     }
     let after = claims(&get(rig.addr, list).await.body);
-    assert_eq!(denied(&after), [true, false], "of alice and bob");
+    assert_eq!(denied(&after), [true, false], "only alice's token is revoked");
 
     for (path, status) in [
         ("/t/acme/status-lists/1", 404),

@@ -52,7 +52,10 @@ impl Signer {
         for (name, value) in claims.as_object().expect("an object") {
             all_claims[name] = value.clone();
         }
+
+        // A null value removes a default claim.
         all_claims.as_object_mut().expect("an object").retain(|_, value| !value.is_null());
+
         let mut header = Header::new(self.algorithm);
         (header.kid, header.typ) = (Some(self.id.to_owned()), Some(kind.to_owned()));
         jsonwebtoken::encode(&header, &all_claims, &self.key).expect("signed")
@@ -65,13 +68,17 @@ pub async fn start(signers: &[&Signer]) -> (Rig, TempDir) {
     start_with_issuer(signers, None).await
 }
 
-/// Writes the signers' keys to a JWKS file. Returns the setting for the file, and its directory.
-#[allow(clippy::disallowed_methods, reason = "an editor writes the file")]
+/// Writes the signers' public keys to a JWKS file. Returns the `access_token_keys` setting that
+/// refers to the file, and the temporary directory that the caller must keep alive.
+#[allow(clippy::disallowed_methods, reason = "the test writes the file as an operator would")]
 pub fn write_jwks(signers: &[&Signer], issuer: Option<&str>) -> (Vec<TokenKeys>, TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("keys.json");
     let mut keys: Vec<_> = signers.iter().map(|signer| signer.public_jwk()).collect();
+
+    // The node must ignore a key of an unknown type.
     keys.push(json!({ "kty": "of next year", "kid": "later" }));
+
     let set = format!("\u{feff}{}\r\n", json!({ "keys": keys }));
     std::fs::write(&file, set).expect("written");
     let issuer = issuer.map(str::to_owned);
@@ -94,7 +101,7 @@ async fn is_active(rig: &Rig, jti: &str, client: &str) -> bool {
     let claims = v1::AccessClaims { jti: jti.into(), client: client.into(), ..Default::default() };
     let tenant = TENANT.to_owned();
     let request = v1::CheckAccessRequest { tenant, tokens: vec![claims], consistency: None };
-    let response = rig.revocations().check_access(with_deadline(request)).await.expect("an answer");
+    let response = rig.revocations().check_access(with_deadline(request)).await.expect("a response");
     matches!(response.into_inner().answers[0].verdict, Some(v1::access::Verdict::Active(_)))
 }
 
@@ -103,22 +110,27 @@ async fn signed_token_is_denied_by_jti_and_client() {
     let old = Signer::new("1", Algorithm::ES256);
     let new = Signer::new("2", Algorithm::ES384);
     let (rig, _keys) = start(&[&old, &new]).await;
+
     for (signer, jti) in [(&old, "a"), (&new, "b")] {
         let form = format!("token={}", signer.sign(json!({ "jti": jti })));
         error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
-        assert!(is_active(&rig, jti, "web").await, "another client's token is not hit");
+        assert!(is_active(&rig, jti, "web").await, "another client can't revoke the token");
         assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
+
+        // The token's own client can revoke it.
         assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
         assert!(!is_active(&rig, jti, "web").await);
-        assert!(is_active(&rig, jti, "app").await, "one of another client, with the same name");
+        assert!(is_active(&rig, jti, "app").await, "the same jti stays active for another client");
         for client in [WEB_AUTH, API_AUTH, PHOTOS_AUTH] {
             assert_token_inactive(&post(&rig, INTROSPECT, client, &form).await);
         }
         assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     }
+
+    // The `ops` client may revoke the tokens of any client.
     let foreign_form = format!("token={}", new.sign(json!({ "jti": "c", "client_id": "app" })));
     assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &foreign_form).await);
-    assert!(!is_active(&rig, "c", "app").await, "who may revoke any");
+    assert!(!is_active(&rig, "c", "app").await, "`ops` has revoked the token");
     rig.stop().await;
 }
 
@@ -128,14 +140,20 @@ async fn token_not_signed_by_a_tenant_key_revokes_nothing() {
     let forger = Signer::new("1", Algorithm::ES384);
     let unknown = Signer::new("2", Algorithm::ES384);
     let (rig, _keys) = start(&[&known]).await;
+
+    // A known key id with an invalid signature makes an invalid token, which is not an error.
     let forged = format!("token={}", forger.sign(json!({})));
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &forged).await);
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &forged).await);
+
+    // With an unknown key id, the node can't verify the token.
     let foreign = format!("token={}", unknown.sign(json!({})));
     error(&post(&rig, REVOKE, WEB_AUTH, &foreign).await, 400, "unsupported_token_type");
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &foreign).await);
-    assert!(is_active(&rig, "7f3a", "web").await, "no key of the tenant's has signed it");
-    // A token that can't be denied until its expiry is not reported as revoked.
+    assert!(is_active(&rig, "7f3a", "web").await, "an unverified token revokes nothing");
+
+    // To deny a token until it expires, the node needs a usable `jti`, `client_id` and `exp`.
+    // Without them it must return an error, and not pretend that the token is revoked.
     for claims in [
         json!({ "jti": null }),
         json!({ "client_id": null }),
@@ -160,7 +178,8 @@ async fn tenants_whose_server_signs_with_one_key_are_distinguished_by_their_issu
         error(&post(&rig, REVOKE, WEB_AUTH, &foreign_form).await, 400, "unsupported_token_type");
         assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &foreign_form).await);
     }
-    assert!(is_active(&rig, "7f3a", "web").await, "another tenant's token has this name");
+    assert!(is_active(&rig, "7f3a", "web").await, "another issuer's token revokes nothing");
+
     let own_form = format!("token={}", signer.sign(json!({})));
     assert_eq!(post(&rig, INTROSPECT, API_AUTH, &own_form).await.json()["active"], true);
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &own_form).await);
@@ -172,12 +191,16 @@ async fn tenants_whose_server_signs_with_one_key_are_distinguished_by_their_issu
 async fn revoking_a_jwt_stored_as_a_reference_token_succeeds_despite_its_claims() {
     let signer = Signer::new("1", Algorithm::ES384);
     let (rig, _keys) = start(&[&signer]).await;
+
+    // The JWT names the client `app`, but its stored record names `web`.
     let token = signer.sign(json!({ "client_id": "app" }));
     store_access_token(&rig, 20, &token, json!({ "client_id": "web" }).to_string().as_bytes())
         .await;
     let form = format!("token={token}");
+
+    // `web` revokes the record. Afterwards only the JWT's claims count, so `web` is refused.
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
-    assert!(is_active(&rig, "7f3a", "app").await, "its name is another client's");
+    assert!(is_active(&rig, "7f3a", "app").await, "the jti of `app` is not denied");
     error(&post(&rig, REVOKE, WEB_AUTH, &form).await, 400, "invalid_grant");
     rig.stop().await;
 }
@@ -189,6 +212,7 @@ async fn signed_token_is_active_only_while_valid_and_not_revoked() {
     let introspect = async |client: &str, claims: Value| {
         post(&rig, INTROSPECT, client, &format!("token={}", signer.sign(claims))).await
     };
+
     let members = introspect(PHOTOS_AUTH, json!({})).await.json();
     let seen = json!([members["active"], members["sub"], members["scope"], members["token_type"]]);
     assert_eq!(seen, json!([true, "alice", "read", "Bearer"]), "{members}");
@@ -196,21 +220,25 @@ async fn signed_token_is_active_only_while_valid_and_not_revoked() {
         introspect(API_AUTH, json!({ "cnf": { "jkt": "k" } })).await.json()["token_type"],
         "DPoP"
     );
+
+    // These tokens are inactive for the client that introspects them.
     for (client, claims) in [
         (PHOTOS_AUTH, json!({ "aud": "https://mail" })),
         (API_AUTH, json!({ "exp": 1_700_000_000 })),
         (API_AUTH, json!({ "nbf": 99_999_999_999_u64 })),
-        // An ID token: signed by the same key, and for the client alone.
+        // An ID token: it is signed with the same key, but has no `client_id`.
         (API_AUTH, json!({ "client_id": null, "aud": "web", "azp": "web" })),
         (APP_AUTH, json!({})),
     ] {
         assert_token_inactive(&introspect(client, claims.clone()).await);
     }
+
+    // Create a family to get a valid position for the `jpos` claim.
     let family = rig
         .tokens()
         .create_family(with_deadline(create_family_request(1)))
         .await
-        .expect("an answer")
+        .expect("a response")
         .into_inner();
     let subject = create_family_request(1).subject;
     let now = jsonwebtoken::get_current_timestamp();
@@ -220,21 +248,27 @@ async fn signed_token_is_active_only_while_valid_and_not_revoked() {
         json!({ "sub": subject, "jpos": position, "iat": now + 300 }),
         json!({ "sub": subject, "jti": "x".repeat(300) }),
     ];
+
     for claims in &active_claims {
         assert_eq!(introspect(API_AUTH, claims.clone()).await.json()["active"], true, "{claims}");
     }
+
+    // An `iat` in the future is accepted only together with `jpos`.
     assert_token_inactive(&introspect(API_AUTH, json!({ "iat": now + 300 })).await);
+
     // This token was issued before the cluster was created.
     assert_token_inactive(
         &introspect(API_AUTH, json!({ "jpos": position, "iat": now - 300 })).await,
     );
+
+    // Revoking the subject makes all of the active tokens inactive.
     let revocation = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: Some(v1::RequestName { id: vec![9; 16].into(), age_ms: 0 }),
         subject,
         ..Default::default()
     };
-    rig.revocations().revoke_where(with_deadline(revocation)).await.expect("an answer");
+    rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
     for claims in active_claims {
         assert_token_inactive(&introspect(API_AUTH, claims).await);
     }

@@ -17,6 +17,7 @@ use crate::rig::{Rig, TEST_TIMEOUT, create_family_request, with_deadline};
 async fn health_check_reports_serving_for_every_service() {
     let rig = Rig::start().await;
     let mut health = HealthClient::new(rig.channel.clone());
+
     for service in ["", "jeton.v1.TokenService", "jeton.v1.PipelineService"] {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
@@ -29,6 +30,7 @@ async fn health_check_reports_serving_for_every_service() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
+
     let unknown = HealthCheckRequest { service: "jeton.v9.Oracle".to_owned() };
     let status = health.check(with_deadline(unknown)).await.expect_err("no such service");
     assert_eq!(status.code(), Code::NotFound);
@@ -55,10 +57,15 @@ async fn shutdown_completes_earlier_requests_and_ends_the_stream() {
 async fn draining_server_refuses_new_requests_and_completes_pending_ones() {
     let mut rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
-    // Keeps the server draining: a read that must wait for its deadline.
+
+    // This read (tag 1,000) blocks until its timeout of 1.5 s, which keeps the server draining.
     pipeline.send(vec![blocked_read(1_000, 1_500)]).await;
+
+    // The response to this write proves that the server has received the read.
     pipeline.send(vec![create(1)]).await;
     pipeline.responses(1).await;
+
+    // Send writes until the server has noticed the stop request and refuses one.
     rig.request_stop();
     for tag in 2.. {
         pipeline.send(vec![create(tag)]).await;
@@ -69,9 +76,11 @@ async fn draining_server_refuses_new_requests_and_completes_pending_ones() {
                 assert!(failure.not_executed && failure.retry_after_ms.is_some());
                 break;
             }
-            other => panic!("not an answer to {tag}: {other:?}"),
+            other => panic!("unexpected response to {tag}: {other:?}"),
         }
     }
+
+    // The pending read runs to its own deadline; the shutdown doesn't cancel it.
     let in_flight = pipeline.responses(1).await;
     assert!(
         matches!(&in_flight[&1_000], Answer::Failure(f) if f.code == Code::DeadlineExceeded as i32)
@@ -85,14 +94,17 @@ async fn a_stopped_server_refuses_connections_and_frees_port_and_directory() {
     let addr = rig.addr;
     let channel = rig.channel.clone();
     let dir = rig.stop().await;
-    assert!(tokio::net::TcpStream::connect(addr).await.is_err(), "nobody listens");
+
+    assert!(tokio::net::TcpStream::connect(addr).await.is_err(), "the port is closed");
     let mut tokens = jeton_wire::pb::v1::token_service_client::TokenServiceClient::new(channel);
     let status = tokens
         .create_family(with_deadline(create_family_request(1)))
         .await
-        .expect_err("nobody answers");
+        .expect_err("the server has stopped");
     let failure = Failure::from(&status);
     assert_eq!(status.code(), Code::Unavailable);
-    assert!(!failure.not_executed, "a broken connection claims nothing");
+    assert!(!failure.not_executed, "after a connection error, the outcome is unknown");
+
+    // A new server can lock the data directory.
     Rig::start_in(dir).await.stop().await;
 }

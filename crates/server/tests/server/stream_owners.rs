@@ -1,4 +1,4 @@
-//! Streams of Shared Signals whose owners are removed, or lose their permission.
+//! Tests what happens to a Shared Signals stream when its owner is removed or loses its permission.
 
 use std::time::Duration;
 
@@ -12,13 +12,15 @@ use crate::receivers::{create_api_identity, send_authorized};
 use crate::rig::{Rig, TEST_TIMEOUT, config};
 use crate::signals::{Calls, STREAM_PATH, spawn_receiver, start, wait_for_calls};
 
-/// An id like those of the streams that receivers create.
+/// A stream id in the format that the node generates when a receiver creates a stream itself.
 const RANDOM_ID: &str = "00112233445566778899aabbccddeeff";
 
 /// A node with access control, an operator, and a receiver `siem` that may create streams.
 struct Fixture {
     rig: Rig,
+    /// The operator's `Authorization` header.
     ops: String,
+    /// The `Authorization` header of the receiver `siem`.
     siem: String,
 }
 
@@ -31,6 +33,8 @@ impl Fixture {
         let siem =
             create_api_identity(&rig, "siem", 2, vec![grant(admin::Role::ResourceServer)]).await;
         let [ops, siem] = [&operator, &siem].map(|key| format!("Bearer {}", key.reveal()));
+
+        // Restart with access control, now that the identities exist.
         let dir = rig.stop().await;
         let mut config = config(dir.path());
         (config.access_control, config.receiver_hosts) = (true, vec!["127.0.0.1:*".to_owned()]);
@@ -50,7 +54,8 @@ impl Fixture {
         set.await["stream"].take()
     }
 
-    /// Replaces an identity's roles, and keeps its key. Returns the streams that it has lost.
+    /// Creates the identity `name` (`version` 0) or replaces its roles. An existing `siem` keeps
+    /// its API key. Returns the streams that the identity no longer owns as a result.
     async fn set_roles(&self, name: &str, version: u64, roles: &[&str]) -> Value {
         let grants: Vec<_> = roles.iter().map(|role| json!({ "role": role })).collect();
         let keys = if name == "siem" && version > 0 { json!([{ "number": 1 }]) } else { json!([]) };
@@ -65,7 +70,7 @@ impl Fixture {
             .take()
     }
 
-    /// Lets `siem` create a stream, and returns its id.
+    /// Creates a stream as the receiver `siem`, and returns the stream's id.
     async fn create(&self, stream: Value) -> String {
         let created = send_authorized(&self.rig, &self.siem, "POST", STREAM_PATH, &stream).await;
         created.json()["stream_id"].as_str().expect("a stream").to_owned()
@@ -89,6 +94,7 @@ fn push_delivery(url: &str) -> Value {
     json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url })
 }
 
+/// Builds the entry with which a response reports that the stream `id` has lost its owner.
 fn released(id: &str, disabled: bool) -> Value {
     json!({ "tenant": "acme", "id": id, "disabled": disabled })
 }
@@ -103,6 +109,9 @@ async fn the_streams_of_a_removed_identity_stop_and_those_of_an_operator_stay() 
     let fixture = Fixture::new().await;
     let (siem_url, siem_calls) = spawn_receiver(|_| Some(202)).await;
     let (operators_url, operator_calls) = spawn_receiver(|_| Some(202)).await;
+
+    // `siem` owns three streams: one that it created, one that the operator configured (`kept`),
+    // and one that the operator created and `siem` redirected to its own URL (`moved`).
     let id = fixture.create(json!({ "delivery": push_delivery(&siem_url) })).await;
     fixture.set_stream(json!({ "id": "kept", "pushUrl": operators_url, "owner": "siem" })).await;
     fixture.set_stream(json!({ "id": "moved", "poll": true, "owner": "siem" })).await;
@@ -111,6 +120,7 @@ async fn the_streams_of_a_removed_identity_stop_and_those_of_an_operator_stay() 
         send_authorized(&fixture.rig, &fixture.siem, "PATCH", STREAM_PATH, &moved).await.status,
         200
     );
+
     fixture.log_out("alice").await;
     wait_for_calls(&siem_calls, |calls| calls.len() >= 2).await;
 
@@ -119,10 +129,13 @@ async fn the_streams_of_a_removed_identity_stop_and_those_of_an_operator_stay() 
     for stream in [released(&id, true), released("kept", false), released("moved", true)] {
         assert!(streams.contains(&stream), "{streams:?}");
     }
+
+    // A new identity with the same name doesn't inherit the streams.
     assert_eq!(fixture.set_roles("siem", 0, &["ROLE_RESOURCE_SERVER"]).await, json!([]));
     fixture.log_out("bob").await;
     wait_for_push(&operator_calls, "bob").await;
     assert!(!format!("{:?}", siem_calls.lock()).contains("bob"));
+
     let all = json!({ "tenant": "acme" });
     let all = fixture.call_as_operator("/admin/v1/SignalService/ListStreams", all).await;
     for stream in all["streams"].as_array().expect("streams") {
@@ -138,15 +151,19 @@ async fn identity_without_its_role_can_poll_only_operator_created_streams() {
     let id = fixture.create(json!({})).await;
     fixture.set_stream(json!({ "id": "given", "poll": true, "owner": "siem" })).await;
     fixture.log_out("alice").await;
+
+    // Another role that permits streams changes nothing.
     assert_eq!(fixture.set_roles("siem", 1, &["ROLE_AUTH_SERVER"]).await, json!([]));
     assert_eq!(fixture.poll(&id).await, 1);
+
+    // Without any role, `siem` loses the stream that it created itself.
     assert_eq!(fixture.set_roles("siem", 2, &[]).await, json!([released(&id, true)]));
     assert_eq!((fixture.poll(&id).await, fixture.poll("given").await), (0, 1));
     fixture.rig.stop().await;
 }
 
-/// Release 0.2.0 leaves streams with an owner that has lost its role, and so does a crash while the
-/// role is being withdrawn.
+/// A stream can have an owner that has lost its role: release 0.2.0 leaves such streams behind, and
+/// so does a crash while the role is being withdrawn.
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_of_an_unauthorized_owner_delivers_nothing_and_is_not_inherited() {
     let fixture = Fixture::new().await;
@@ -156,6 +173,8 @@ async fn stream_of_an_unauthorized_owner_delivers_nothing_and_is_not_inherited()
     assert_eq!(orphaned["problem"]["allWait"], true, "{orphaned}");
     fixture.log_out("alice").await;
     assert_eq!(fixture.poll(RANDOM_ID).await, 0);
+
+    // Granting the role again disables the stream instead of resuming it.
     let lost = fixture.set_roles("siem", 2, &["ROLE_RESOURCE_SERVER"]).await;
     assert_eq!((lost, fixture.poll(RANDOM_ID).await), (json!([released(RANDOM_ID, true)]), 0));
     fixture.rig.stop().await;
@@ -171,16 +190,22 @@ async fn queued_events_are_not_pushed_after_the_owner_is_removed() {
         let body = json!({ "stream_id": id, "status": status });
         send_authorized(&fixture.rig, &fixture.siem, "POST", "/t/acme/ssf/status", &body).await
     };
+
+    // Queue three events while the stream is paused.
     set_status("paused").await;
     for _ in 0..3 {
         fixture.log_out("alice").await;
     }
     set_status("enabled").await;
-    let (stream, _) = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("one");
-    let call = Call::receive(stream).await.expect("it is HTTP").expect("a call");
+
+    // Remove the owner while the first push is waiting for its response.
+    let (stream, _) = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("TCP");
+    let call = Call::receive(stream).await.expect("valid HTTP").expect("a call");
     fixture.remove_siem().await;
     // The node may have hung up already.
     let _ = call.respond(202, "").await;
+
+    // The other two events must not be pushed.
     assert!(timeout(Duration::from_millis(500), listener.accept()).await.is_err());
     fixture.rig.stop().await;
 }
@@ -196,12 +221,16 @@ async fn oauth_client_streams_pause_on_suspension_and_are_disabled_on_removal() 
             json!({ "client": client }),
         )
         .await;
+
     fixture.set_stream(json!({ "id": RANDOM_ID, "pushUrl": url, "owner": "client:apple" })).await;
     fixture.log_out("alice").await;
     wait_for_push(&calls, "alice").await;
+
+    // While the client is suspended, all events of its stream wait.
     let apple = json!({ "tenant": "acme", "what": { "client": "apple" } });
     fixture.call_as_operator("/v1/RevocationService/Suspend", apple).await;
     assert_eq!(fixture.set_stream(json!({ "id": RANDOM_ID })).await["problem"]["allWait"], true);
+
     let removal = json!({ "tenant": "acme", "id": "apple", "version": "1" });
     let removed =
         fixture.call_as_operator("/admin/v1/OauthClientService/RemoveOauthClient", removal).await;

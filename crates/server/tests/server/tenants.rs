@@ -42,19 +42,24 @@ async fn retried_change_is_applied_once_despite_intervening_changes() {
     let rig = Rig::start().await;
     let first = set_tenant(&rig, 1, None, grace(1_000)).await.expect("set");
     assert_eq!(version_and_settings(&first), (2, Some(1_000), Some(16)));
-    set_tenant(&rig, 2, None, burst(3)).await.expect("set by another");
-    set_tenant(&rig, 3, None, grace(7_000)).await.expect("set by another");
+
+    set_tenant(&rig, 2, None, burst(3)).await.expect("a later change");
+    set_tenant(&rig, 3, None, grace(7_000)).await.expect("a later change");
+
     // If the retry were applied again, it would undo the last change.
     let retried = set_tenant(&rig, 1, None, grace(1_000)).await.expect("the same request");
     assert_eq!(
         version_and_settings(&retried),
         (4, Some(7_000), Some(3)),
-        "the tenant as it is now"
+        "the retry returns the current settings"
     );
+
+    // The same request id with different settings is refused.
     let other = set_tenant(&rig, 1, None, grace(2_000)).await.expect_err("another request");
     assert_eq!(Failure::from(&other).reason, "NAME_REUSED");
 
-    let mismatch = set_tenant(&rig, 4, Some(3), burst(5)).await.expect_err("it is at 4");
+    // A conditional change needs the current version, 4. Its retry succeeds with the old version.
+    let mismatch = set_tenant(&rig, 4, Some(3), burst(5)).await.expect_err("a stale version");
     assert_eq!(mismatch.code(), Code::Aborted);
     let versioned = set_tenant(&rig, 5, Some(4), burst(5)).await.expect("set");
     assert_eq!(version_and_settings(&versioned), (5, Some(7_000), Some(5)));

@@ -25,16 +25,20 @@ async fn rotate(addr: SocketAddr, token: &Value) -> Value {
     call_ok(addr, "/v1/TokenService/Rotate", request).await
 }
 
-/// If a node kept the deleted tenant's key, its response to a retry would differ from other nodes'.
+/// A node derives a minted family's id from the request id and the tenant's key. If it still used
+/// the key of a deleted tenant of the same name, it would respond differently from the other nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_with_a_reused_name_derives_families_from_its_own_key() {
     let rig = Rig::start().await;
     let login =
         json!({ "subject": "alice", "client": CLIENT, "mint": true, "request": { "id": KEY } });
     let before = call_ok(rig.addr, CREATE, login.clone()).await;
+
+    // Delete the tenant, and create a new one with the same name.
     call_ok(rig.addr, "/admin/v1/TenantService/DeleteTenant", json!({ "forever": true })).await;
     let reuse = json!({ "reuseName": true, "requestId": "AQAAAAAAAAAAAAAAAAAAAA==" });
     call_ok(rig.addr, "/admin/v1/TenantService/CreateTenant", reuse).await;
+
     let after = call_ok(rig.addr, CREATE, login).await;
     assert!(after["created"].is_object(), "{after}");
     assert_ne!(after["created"]["familyId"], before["created"]["familyId"]);
@@ -52,6 +56,8 @@ async fn retry_returns_the_same_minted_token() {
             json!({ "subject": "alice", "client": CLIENT, "mint": true, "opaque": opaque,
                     "request": { "id": name } })
         };
+
+        // The same request id yields the same token, and another request id yields another token.
         let first = call_ok(rig.addr, CREATE, family(name)).await["token"].clone();
         assert_eq!(call_ok(rig.addr, CREATE, family(name)).await["token"], first);
         let other = call_ok(rig.addr, CREATE, family(another)).await["token"].clone();
@@ -61,12 +67,14 @@ async fn retry_returns_the_same_minted_token() {
         assert!(next["rotated"].is_object(), "{next}");
         let retry = rotate(rig.addr, &first).await;
         assert!(retry["replayed"].is_object(), "{retry}");
-        assert_eq!(retry["token"], next["token"], "all get the identical successor");
+        assert_eq!(retry["token"], next["token"], "a replay returns the same successor");
         assert_eq!(next["token"].as_str().expect("a text").starts_with("jrt_"), !opaque);
+
         let validation = json!({ "token": { "text": next["token"] } });
         let validation = call_ok(rig.addr, "/v1/TokenService/Validate", validation).await;
         assert!(validation["active"].is_object(), "{validation}");
     }
+
     let unknown = rotate(rig.addr, &json!("a text that nobody has ever issued")).await;
     assert_eq!(unknown["refusal"]["code"], "CODE_NOT_FOUND", "{unknown}");
     assert_eq!(unknown["token"], "");
@@ -76,24 +84,31 @@ async fn retry_returns_the_same_minted_token() {
 #[tokio::test(flavor = "multi_thread")]
 async fn record_supports_partial_updates_and_reads_after_consumption() {
     let rig = Rig::start().await;
+
+    // Builds a request for the test's record, with the given additional fields.
     let record = |fields: Value| {
         let mut record = json!({ "kind": "code", "key": KEY });
         record
             .as_object_mut()
             .expect("an object")
-            .extend(fields.as_object().cloned().expect("one"));
+            .extend(fields.as_object().cloned().expect("an object"));
         record
     };
+
     let put = record(json!({ "value": "AAAA", "lifetimeMs": "60000", "indexKeys": [KEY] }));
     call_ok(rig.addr, "/v1/RecordService/PutRecord", put).await;
     let change = record(json!({ "value": "AQEB" }));
     let changed = call_ok(rig.addr, "/v1/RecordService/UpdateRecord", change).await;
     assert_eq!(changed["version"], "2", "{changed}");
+
+    // Only the first `Consume` succeeds.
     let consume = json!({ "record": record(json!({ "keepValue": true })) });
     let won = call_ok(rig.addr, "/v1/RecordService/Consume", consume.clone()).await;
     assert_eq!(won["first"]["value"], "AQEB", "{won}");
     let lost = call_ok(rig.addr, "/v1/RecordService/Consume", consume).await;
     assert_eq!(lost["refusal"]["code"], "CODE_ALREADY", "{lost}");
+
+    // The update has kept the index key, and `keepValue` has kept the value readable.
     let newest = json!({ "kind": "code", "indexKey": KEY });
     let fetched = call_ok(rig.addr, "/v1/RecordService/GetRecord", newest).await;
     assert_eq!(fetched["record"]["value"], "AQEB", "{fetched}");
@@ -108,6 +123,7 @@ async fn reads_extend_the_idle_lifetime_of_a_record() {
     let put = json!({ "kind": "client", "key": KEY, "value": "AAAA", "indexKeys": [KEY],
                       "idleMs": IDLE_LIFETIME.as_millis().to_string() });
     call_ok(rig.addr, "/v1/RecordService/PutRecord", put).await;
+
     // Without reads, the record would expire after 1.25 times its idle lifetime.
     let deadline = Instant::now() + IDLE_LIFETIME * 3 / 2;
     while Instant::now() < deadline {
@@ -116,6 +132,7 @@ async fn reads_extend_the_idle_lifetime_of_a_record() {
         assert!(read["record"].is_object(), "{read}");
         sleep(Duration::from_millis(100)).await;
     }
+
     // Listing a record does not extend its lifetime.
     let deadline = Instant::now() + IDLE_LIFETIME * 5;
     let list = json!({ "kind": "client", "indexKey": KEY });
@@ -124,7 +141,7 @@ async fn reads_extend_the_idle_lifetime_of_a_record() {
         .to_string()
         .contains(KEY)
     {
-        assert!(Instant::now() < deadline, "it outlives its idle lifetime");
+        assert!(Instant::now() < deadline, "the idle record never expired");
         sleep(Duration::from_millis(100)).await;
     }
     rig.stop().await;

@@ -11,12 +11,12 @@ use crate::rig::{
 };
 
 async fn rotate(rig: &Rig, request: v1::RotateRequest) -> v1::RotateResponse {
-    rig.tokens().rotate(with_deadline(request)).await.expect("an answer").into_inner()
+    rig.tokens().rotate(with_deadline(request)).await.expect("a response").into_inner()
 }
 
 async fn validate(rig: &Rig, holder: &TokenHolder) -> Result<v1::Family, v1::Refusal> {
     let response =
-        rig.tokens().validate(with_deadline(holder.validate())).await.expect("an answer");
+        rig.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
     match response.into_inner().outcome {
         Some(v1::validate_response::Outcome::Active(family)) => Ok(*family),
         Some(v1::validate_response::Outcome::Refusal(refusal)) => Err(refusal),
@@ -33,20 +33,21 @@ async fn a_token_is_created_rotated_validated_and_revoked() {
     let second = first.next(&rotated(rotate(&rig, first.rotate(10)).await));
     assert_eq!(second.token.generation, 1);
     assert_eq!(validate(&rig, &second).await.expect("active").generation, 1);
-    let spent = validate(&rig, &first).await.expect_err("rotated away");
+    let spent = validate(&rig, &first).await.expect_err("the token is spent");
     assert_eq!(spent.code(), Code::Spent);
 
+    // Revoking with the spent token revokes the whole family.
     let revoke = v1::RevokeTokenRequest {
         tenant: TENANT.into(),
         request: name(11),
         token: Some(first.token.clone()),
         client: "web".into(),
     };
-    let revoked = rig.revocations().revoke_token(with_deadline(revoke)).await.expect("an answer");
+    let revoked = rig.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
     let outcome = revoked.into_inner().outcome.expect("an outcome");
     let result = v1::RevocationResult::Revoked.into();
     assert_eq!(outcome, v1::revoke_token_response::Outcome::Result(result));
-    assert_eq!(validate(&rig, &second).await.expect_err("dead").code(), Code::Revoked);
+    assert_eq!(validate(&rig, &second).await.expect_err("revoked").code(), Code::Revoked);
     rig.stop().await;
 }
 
@@ -57,16 +58,18 @@ async fn a_retry_and_a_sibling_get_the_identical_successor() {
     let winner = rotate(&rig, first.rotate(10)).await;
     let token = rotated(winner.clone());
 
+    // A sibling is a different request that presents the same token and proposes its own successor.
     for (case, request) in [("retry", first.rotate(10)), ("sibling", first.rotate_to(11, 99))] {
         let response = rotate(&rig, request).await;
         let Some(v1::rotate_response::Outcome::Replayed(replayed)) = response.outcome else {
             panic!("{case}: not replayed: {:?}", response.outcome)
         };
         assert_eq!(replayed.token, Some(token.clone()), "{case}");
-        assert_eq!(&replayed.seal[..], b"sealed 1", "{case}: the winner's, not its own");
+        assert_eq!(&replayed.seal[..], b"sealed 1", "{case}: expected the first rotation's seal");
         assert_eq!(response.position, winner.position, "{case}");
     }
-    // The returned MAC is valid for the winner's successor.
+
+    // The MAC that all three requests received is valid for the first rotation's successor.
     assert!(validate(&rig, &first.next(&token)).await.is_ok());
     rig.stop().await;
 }
@@ -91,6 +94,8 @@ async fn forged_token_is_refused_without_a_log_entry_or_side_effects() {
     assert_eq!(refused(rotate(&rig, ahead.rotate(12)).await).code(), Code::NotFound);
 
     assert_eq!(rig.status().await.commands_applied, before, "no forgery entered the log");
+
+    // The genuine token still works.
     rotated(rotate(&rig, holder.rotate(13)).await);
     rig.stop().await;
 }
@@ -101,10 +106,12 @@ async fn forged_token_is_refused_without_a_log_entry_or_side_effects() {
 async fn revoking_an_invalid_token_succeeds_without_side_effects() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
+
     let mut forged = holder.token.clone();
     forged.mac = id(0);
     let mut other_key = holder.token.clone();
     other_key.kid = 77;
+
     for (request, token) in [(10, forged), (11, other_key)] {
         let revoke = v1::RevokeTokenRequest {
             tenant: TENANT.into(),
@@ -113,11 +120,12 @@ async fn revoking_an_invalid_token_succeeds_without_side_effects() {
             client: "web".into(),
         };
         let revoked =
-            rig.revocations().revoke_token(with_deadline(revoke)).await.expect("an answer");
+            rig.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
         let outcome = revoked.into_inner().outcome.expect("an outcome");
         let unknown = v1::RevocationResult::Unknown.into();
         assert_eq!(outcome, v1::revoke_token_response::Outcome::Result(unknown), "{request}");
     }
+
     assert!(validate(&rig, &holder).await.is_ok(), "the family is untouched");
     rig.stop().await;
 }
@@ -127,6 +135,7 @@ async fn only_the_newest_token_can_be_touched() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
     let second = first.next(&rotated(rotate(&rig, first.rotate(10)).await));
+
     for (request, holder, refusal) in [(11, &second, None), (12, &first, Some(Code::Spent))] {
         let touch = v1::TouchRequest {
             tenant: TENANT.into(),
@@ -134,7 +143,7 @@ async fn only_the_newest_token_can_be_touched() {
             token: Some(holder.token.clone()),
         };
         let touched =
-            rig.tokens().touch(with_deadline(touch)).await.expect("an answer").into_inner();
+            rig.tokens().touch(with_deadline(touch)).await.expect("a response").into_inner();
         assert_eq!(touched.refusal.map(|refusal| refusal.code()), refusal);
     }
     rig.stop().await;
@@ -167,6 +176,7 @@ async fn stale_requests_and_reused_request_ids_are_refused_with_an_explanation()
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
 
+    // The request is 1 ms older than the maximum age of ten minutes.
     let mut stale = holder.rotate(10);
     stale.request = Some(v1::RequestName { id: id(10), age_ms: 10 * 60 * 1_000 + 1 });
     let refusal = refused(rotate(&rig, stale).await);
@@ -176,7 +186,7 @@ async fn stale_requests_and_reused_request_ids_are_refused_with_an_explanation()
     // Request id 1 created the family, so it can never be used for a different request.
     let mut other = crate::rig::create_family_request(1);
     other.subject = "mallory".into();
-    let response = rig.tokens().create_family(with_deadline(other)).await.expect("an answer");
+    let response = rig.tokens().create_family(with_deadline(other)).await.expect("a response");
     let Some(v1::create_family_response::Outcome::Refusal(refusal)) = response.into_inner().outcome
     else {
         panic!("not refused")
@@ -203,8 +213,9 @@ async fn rate_limited_rotation_reports_retry_after() {
     let set = rig.tenants().set_tenant(with_deadline(change)).await.expect("set").into_inner();
     let settings = set.tenant.and_then(|t| t.settings).expect("settings");
     assert_eq!(settings.rotation_burst, Some(2));
-    assert_eq!(settings.grace_default_ms, Some(30_000), "what was unset stays");
+    assert_eq!(settings.grace_default_ms, Some(30_000), "omitted settings don't change");
 
+    // Rotate until the rate limit refuses a rotation.
     let mut holder = rig.family(1).await;
     let status = loop {
         match rig.tokens().rotate(with_deadline(holder.rotate(20 + holder.secret))).await {
@@ -213,6 +224,7 @@ async fn rate_limited_rotation_reports_retry_after() {
         }
         assert!(holder.secret < 20, "the limit was never reached");
     };
+
     let failure = Failure::from(&status);
     assert_eq!((status.code(), &*failure.reason), (Grpc::ResourceExhausted, "RATE_LIMITED"));
     assert!(failure.retry_after.is_some_and(|after| after <= TEST_TIMEOUT) && failure.not_executed);
@@ -239,6 +251,7 @@ async fn families_are_read_at_the_requested_consistency() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
     let position = rotate(&rig, holder.rotate(10)).await.position;
+
     use v1::consistency::Level;
     for level in [
         None,
@@ -252,10 +265,11 @@ async fn families_are_read_at_the_requested_consistency() {
             consistency: Some(v1::Consistency { level }),
             ..Default::default()
         };
-        let response = rig.tokens().get_family(with_deadline(request)).await.expect("an answer");
+
+        let response = rig.tokens().get_family(with_deadline(request)).await.expect("a response");
         let response = response.into_inner();
         let Some(v1::get_family_response::Outcome::Family(family)) = response.outcome else {
-            panic!("{level:?}: not shown")
+            panic!("{level:?}: the family was not returned")
         };
         assert_eq!(family.generation, 1, "{level:?}");
         assert!(response.read.is_some_and(|read| read.position >= position), "{level:?}");
@@ -276,6 +290,7 @@ async fn tenants_can_be_paginated_and_their_keys_rotated() {
         let response = rig.tenants().create_tenant(with_deadline(request)).await.expect("a retry");
         assert_eq!(response.into_inner().tenant.map(|t| t.tenant).as_deref(), Some(tenant));
     }
+
     let mut names = Vec::new();
     let mut page_token = String::new();
     loop {
@@ -291,14 +306,16 @@ async fn tenants_can_be_paginated_and_their_keys_rotated() {
     names.sort();
     assert_eq!(names, ["acme", "b", "c", "d"]);
 
+    // A token from before the key rotation is still accepted.
     let holder = rig.family(1).await;
     let rotate_key =
         admin::RotateTenantKeyRequest { tenant: TENANT.into(), request_id: id(120), age_ms: 0 };
     let kid = rig.tenants().rotate_tenant_key(with_deadline(rotate_key)).await.expect("a key");
     let kid = kid.into_inner().kid;
     assert_ne!(kid, holder.token.kid);
+
     let next = rotated(rotate(&rig, holder.rotate(10)).await);
-    assert_eq!(next.kid, kid, "new tokens are made with the new key; the old one still verified");
+    assert_eq!(next.kid, kid, "the successor uses the new key");
     assert!(validate(&rig, &holder.next(&next)).await.is_ok());
 
     let missing = admin::GetTenantRequest { tenant: "nobody".into() };

@@ -16,11 +16,12 @@ use crate::web;
 /// Accepts the next export request, responds with `status`, and returns the exported spans.
 async fn receive_spans(collector: &TcpListener, status: u16) -> Vec<Value> {
     let (stream, _) =
-        timeout(TEST_TIMEOUT, collector.accept()).await.expect("a call").expect("one");
-    let call = Call::receive(stream).await.expect("it is HTTP").expect("a call");
+        timeout(TEST_TIMEOUT, collector.accept()).await.expect("a call").expect("a connection");
+    let call = Call::receive(stream).await.expect("valid HTTP").expect("a call");
     assert!(call.head.starts_with("post /v1/traces http/1.1"), "{}", call.head);
     let sent: Value = serde_json::from_str(&call.body).expect("JSON");
-    call.respond(status, "{}").await.expect("the node waits for it");
+    call.respond(status, "{}").await.expect("the node is still connected");
+
     let resource_spans = &sent["resourceSpans"][0];
     assert_eq!(
         resource_spans["resource"]["attributes"][0]["value"]["stringValue"], "jeton",
@@ -44,10 +45,13 @@ async fn start_with_collector() -> (TcpListener, Rig) {
 #[tokio::test]
 async fn a_sampled_call_is_one_trace_down_to_the_disk() {
     let (collector, rig) = start_with_collector().await;
-    // A collector that rejects spans does not affect the server.
+
+    // The collector rejects the first export with 400. The server must still send the second one.
     for (status, session) in [(400, "s-1"), (200, "s-2")] {
         let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
         let parent = "00f067aa0ba902b7";
+
+        // Make one unsampled call (trace flags 00) and one sampled call (01).
         for sampled in ["00", "01"] {
             let context = format!("00-{trace}-{parent}-{sampled}");
             let headers = [("Content-Type", "application/json"), ("traceparent", &*context)];
@@ -58,11 +62,14 @@ async fn a_sampled_call_is_one_trace_down_to_the_disk() {
             let response = web::request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
             assert_eq!(response.status, 200, "{response:?}");
         }
+
         let spans = receive_spans(&collector, status).await;
         let names: Vec<_> = spans.iter().map(|span| span["name"].as_str().unwrap()).collect();
         assert_eq!(names, ["jeton.v1.SessionService/CreateSession", "write the log", "apply"]);
         assert!(spans.iter().all(|span| span["traceId"] == trace), "{spans:?}");
         assert_eq!(spans[0]["parentSpanId"], parent);
+
+        // Each child span lies within the span of the call.
         let time = |span: &Value, field: &str| {
             span[field].as_str().and_then(|nanos| nanos.parse::<u64>().ok()).expect("a time")
         };
@@ -81,6 +88,8 @@ async fn a_sampled_call_is_one_trace_down_to_the_disk() {
 #[tokio::test]
 async fn a_refresh_through_the_client_is_one_trace_from_its_caller_to_the_disk() {
     let (collector, rig) = start_with_collector().await;
+
+    // Test both the pipelined and the unary transport.
     for (trace, unary) in [(7_u128, false), (8, true)] {
         let config = jeton_client::Config::new([rig.addr.to_string()]).unary(unary);
         let client = Client::connect(config).await.expect("a connection");
@@ -94,7 +103,7 @@ async fn a_refresh_through_the_client_is_one_trace_from_its_caller_to_the_disk()
         let span = SpanContext::new(trace, parent, TraceFlags::SAMPLED, false, state);
         let caller = Context::new().with_remote_span_context(span);
         let refresh = acme.rotate(&issued.token, RotateContext::new(CLIENT), TEST_TIMEOUT);
-        let refreshed = refresh.with_context(caller).await.expect("an answer");
+        let refreshed = refresh.with_context(caller).await.expect("a response");
         assert!(matches!(refreshed, Rotation::Rotated(_)), "{refreshed:?}");
 
         let spans = receive_spans(&collector, 200).await;

@@ -36,15 +36,17 @@ async fn transact(rig: &Rig, request: v1::TransactRequest) -> Result<v1::Transac
     transactions.transact(with_deadline(request)).await.map(tonic::Response::into_inner)
 }
 
+/// Returns the results of a completed transaction's operations. Panics on any other outcome.
 fn expect_done(response: v1::TransactResponse) -> Vec<Answer> {
     match response.outcome {
         Some(Outcome::Done(done)) => {
-            done.answers.into_iter().map(|result| result.answer.expect("an answer")).collect()
+            done.answers.into_iter().map(|result| result.answer.expect("a response")).collect()
         }
         other => panic!("not done: {other:?}"),
     }
 }
 
+/// Builds a rotation for a transaction, which supplies the tenant and the request id itself.
 fn rotate(holder: &TokenHolder) -> Operation {
     let request = v1::RotateRequest { tenant: String::new(), request: None, ..holder.rotate(0) };
     Operation::Rotate(request)
@@ -75,7 +77,7 @@ fn absent(key_number: u8) -> v1::Comparison {
 
 async fn is_active(rig: &Rig, holder: &TokenHolder) -> bool {
     let response =
-        rig.tokens().validate(with_deadline(holder.validate())).await.expect("an answer");
+        rig.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
     matches!(response.into_inner().outcome, Some(v1::validate_response::Outcome::Active(_)))
 }
 
@@ -89,7 +91,9 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
         10,
         vec![create_family(&two), put(1, b"yes"), rotate(&old), create_family(&three)],
     );
-    let first = transact(&rig, request.clone()).await.expect("an answer");
+    let first = transact(&rig, request.clone()).await.expect("a response");
+
+    // Collect the issued tokens. The second holder is only a placeholder for `PutRecord`.
     let mut holders = Vec::new();
     for (result, holder) in expect_done(first.clone()).into_iter().zip([&two, &old, &old, &three]) {
         match result {
@@ -101,16 +105,18 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
             },
             Answer::Rotate(response) => holders.push(old.next(&rotated(response))),
             Answer::PutRecord(response) => assert_eq!(response.version, 1),
-            other => panic!("nobody asked for it: {other:?}"),
+            other => panic!("unexpected result: {other:?}"),
         }
     }
+
     assert_eq!(holders.len(), 3);
     for holder in &holders {
         assert!(is_active(&rig, holder).await, "family {}", holder.family);
     }
-    assert!(!is_active(&rig, &old).await, "it was rotated away");
+    assert!(!is_active(&rig, &old).await, "the rotated token is spent");
+
     // A retry gets identical tokens, including their MACs.
-    assert_eq!(transact(&rig, request).await.expect("an answer"), first);
+    assert_eq!(transact(&rig, request).await.expect("a response"), first);
     rig.stop().await;
 }
 
@@ -119,23 +125,27 @@ async fn forged_token_refuses_the_transaction_without_a_log_entry() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
     let before = rig.status().await.commands_applied;
+
     let mut forged = holder.clone();
     forged.token.mac = id(0);
     let mut other_key = holder.clone();
     other_key.token.kid = 77;
+
+    // A forged token refuses the transaction even in the branch that would not run.
     for (number, bad) in [(10, forged), (11, other_key)] {
         let mut forged_in_otherwise = transact_request(number, vec![put(1, b"yes")]);
         forged_in_otherwise.otherwise = operations(vec![rotate(&bad)]);
         for request in
             [transact_request(number + 20, vec![put(1, b"yes"), rotate(&bad)]), forged_in_otherwise]
         {
-            let refused = transact(&rig, request).await.expect("an answer");
+            let refused = transact(&rig, request).await.expect("a response");
             let Some(Outcome::Refusal(refusal)) = refused.outcome else {
                 panic!("not refused: {refused:?}")
             };
             assert_eq!(refusal.code(), Code::NotFound);
         }
     }
+
     assert_eq!(rig.status().await.commands_applied, before, "no forgery entered the log");
     assert!(is_active(&rig, &holder).await);
     rig.stop().await;
@@ -146,9 +156,11 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
     let second = rotated(
-        rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("one").into_inner(),
+        rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("rotated").into_inner(),
     );
     let second = first.next(&second);
+
+    // Set the grace to zero, so that presenting the spent token counts as reuse.
     let update = v1::UpdateFamilyRequest {
         tenant: TENANT.into(),
         request: name(11),
@@ -157,25 +169,29 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
         grace_ms: Some(0),
         ..v1::UpdateFamilyRequest::default()
     };
-    rig.tokens().update_family(with_deadline(update)).await.expect("an answer");
+    rig.tokens().update_family(with_deadline(update)).await.expect("a response");
+
+    // The transaction stops at its second operation, which presents the spent token.
     let mut stolen = transact_request(12, vec![put(1, b"stolen"), rotate(&first)]);
     stolen.compare = vec![absent(9)];
-    let response = transact(&rig, stolen).await.expect("an answer");
+    let response = transact(&rig, stolen).await.expect("a response");
     assert_eq!(response.unmet, None);
     let Some(Outcome::Stopped(stopped)) = response.outcome else {
         panic!("not stopped: {response:?}")
     };
     assert_eq!(stopped.operation, 1);
     let Some(Answer::Rotate(rotation)) = stopped.answer.and_then(|result| result.answer) else {
-        panic!("no answer")
+        panic!("expected the result of the rotation")
     };
     assert_eq!(crate::rig::refused(rotation).code(), Code::Reused);
-    assert!(!is_active(&rig, &second).await, "the family is dead");
+    assert!(!is_active(&rig, &second).await, "the family is revoked");
+
     // The aborted transaction did not write the record.
     let mut after = transact_request(13, vec![put(1, b"good")]);
     after.compare = vec![absent(1)];
-    let after = transact(&rig, after).await.expect("an answer");
+    let after = transact(&rig, after).await.expect("a response");
     assert_eq!((after.unmet, expect_done(after).len()), (None, 1));
+
     let metrics = get(rig.addr, "/metrics").await.body;
     for line in [
         "jeton_operations_total{operation=\"transact\",outcome=\"ok\"} 1",
@@ -191,19 +207,22 @@ async fn sibling_transaction_replays_the_first_rotation() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
     let winner = transact(&rig, transact_request(10, vec![rotate(&first), put(1, b"one")])).await;
-    let winner = expect_done(winner.expect("an answer"));
-    let Answer::Rotate(winner) = winner[0].clone() else { panic!("a rotation came first") };
+    let winner = expect_done(winner.expect("a response"));
+    let Answer::Rotate(winner) = winner[0].clone() else { panic!("expected a rotation") };
     let winner = rotated(winner);
+
+    // A second transaction presents the same token, and proposes a different successor.
     let mut sibling = first.rotate_to(0, 99);
     (sibling.tenant, sibling.request) = (String::new(), None);
     let shared =
         transact(&rig, transact_request(11, vec![Operation::Rotate(sibling), put(2, b"two")]))
             .await;
-    let shared = expect_done(shared.expect("an answer"));
-    let Answer::Rotate(shared) = shared[0].clone() else { panic!("a rotation came first") };
+    let shared = expect_done(shared.expect("a response"));
+    let Answer::Rotate(shared) = shared[0].clone() else { panic!("expected a rotation") };
     let Some(v1::rotate_response::Outcome::Replayed(replayed)) = shared.outcome else {
         panic!("not replayed: {shared:?}")
     };
+
     assert_eq!(replayed.token, Some(winner.clone()));
     assert_eq!(&replayed.seal[..], b"sealed 1");
     assert!(is_active(&rig, &first.next(&winner)).await);
@@ -222,19 +241,22 @@ async fn transaction_can_be_sent_as_json() {
         "then": [{ "putRecord": { "kind": "consent", "key": KEY, "value": "eWVz" } }],
         "otherwise": [{ "deleteRecord": { "kind": "consent", "key": KEY } }],
     });
+
     let first = call(rig.addr, PATH, &request).await;
     assert_eq!(first.status, 200, "{first:?}");
     let body = first.json();
     assert_eq!(body["done"]["answers"][0]["putRecord"]["version"], "1", "{body}");
     assert!(body.get("unmet").is_none_or(serde_json::Value::is_null), "{body}");
-    assert_eq!(call(rig.addr, PATH, &request).await.json(), body, "a retry is answered alike");
+    assert_eq!(call(rig.addr, PATH, &request).await.json(), body, "same response to a retry");
 
+    // With a new request id, the record exists already, so the `otherwise` branch runs.
     let mut other = request.clone();
     other["request"] = json!({ "id": "CgoKCgoKCgoKCgoKCgoKCg==" });
     let body = call(rig.addr, PATH, &other).await.json();
     assert_eq!(body["unmet"], 0, "{body}");
     assert_eq!(body["done"]["answers"][0]["deleteRecord"]["existed"], true, "{body}");
 
+    // An operation must not name a different tenant.
     let mut invalid = request.clone();
     invalid["then"][0]["putRecord"]["tenant"] = json!("other");
     let invalid = call(rig.addr, PATH, &invalid).await;
@@ -247,13 +269,17 @@ async fn transaction_can_be_sent_as_json() {
 async fn transaction_too_large_for_a_log_entry_is_refused() {
     const VALUE: &[u8] = &[7; 128 * 1024];
     let rig = Rig::start().await;
+
+    // Four values of 128 KiB exceed the size of a log entry.
     let large = (1..5).map(|key| put(key, VALUE)).collect();
     let failure =
         Failure::from(transact(&rig, transact_request(10, large)).await.expect_err("too large"));
     assert_eq!((failure.code, &*failure.reason), (Grpc::InvalidArgument, "TOO_LARGE"));
     assert!(failure.not_executed);
+
+    // Three values fit.
     let fits = (1..4).map(|key| put(key, VALUE)).collect();
-    let fits = transact(&rig, transact_request(11, fits)).await.expect("an answer");
+    let fits = transact(&rig, transact_request(11, fits)).await.expect("a response");
     assert_eq!(expect_done(fits).len(), 3);
     rig.stop().await;
 }

@@ -1,6 +1,6 @@
 //! The checks of the OpenID Foundation's conformance suite for transmitters of Shared Signals: its
 //! plans `openid-ssf-transmitter-test-plan` and `openid-ssf-transmitter-caep-test-plan`, with OAuth
-//! tokens. Each test names the modules that it repeats.
+//! tokens. The comment of each test names the test modules of the suite that it reproduces.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,6 +40,8 @@ impl Transmitter {
         let roles = [admin::Role::Operator, admin::Role::AuthServer];
         let grants = roles.map(|role| admin::Grant { role: role.into(), tenant: String::new() });
         let key = create_api_identity(&rig, "server", 1, grants.to_vec()).await;
+
+        // Restart with access control, and with a key that verifies the receivers' OAuth tokens.
         let dir = rig.stop().await;
         let signer = Signer::new("1", Algorithm::ES256);
         let (keys, keys_dir) = write_jwks(&[&signer], None);
@@ -51,6 +53,7 @@ impl Transmitter {
         Self { rig, signer, server_authorization, _keys_dir: keys_dir }
     }
 
+    /// Returns an `Authorization` header with a receiver's access token for `scope`.
     fn token(&self, scope: &str) -> String {
         let claims = json!({
             "aud": ISSUER, "client_id": "suite", "sub": "suite", "scope": scope, "jti": scope,
@@ -87,6 +90,7 @@ impl Transmitter {
         assert_eq!(response.header("content-type"), Some("application/json"));
         let response = response.json();
         assert!(response.get("moreAvailable").is_none_or(Value::is_boolean));
+
         let mut events = Vec::new();
         for (jti, token) in response["sets"].as_object().expect("sets") {
             let claims = self.verify_event(token.as_str().expect("text"), stream).await;
@@ -103,13 +107,17 @@ impl Transmitter {
                 .expect("keys");
         let header = decode_jwt_part(token, 0);
         assert_eq!((&header["typ"], &header["alg"]), (&json!("secevent+jwt"), &json!("RS256")));
-        let key = keys.find(header["kid"].as_str().expect("a name")).expect("a published key");
+        let key = keys.find(header["kid"].as_str().expect("a key id")).expect("a published key");
+
         let mut validation = Validation::new(Algorithm::RS256);
         validation.required_spec_claims.clear();
         validation.set_issuer(&[stream["iss"].as_str().expect("an issuer")]);
         validation.set_audience(&[stream["aud"].as_str().expect("an audience")]);
         let key = DecodingKey::from_jwk(key).expect("a key");
         let claims = decode::<Value>(token, &key, &validation).expect("a genuine token").claims;
+
+        // An event must have neither `sub` nor `exp`, so that it can't pass for another kind of
+        // JWT.
         assert!(claims.get("sub").is_none() && claims.get("exp").is_none(), "{claims}");
         assert_eq!(claims["events"].as_object().expect("events").len(), 1);
         assert!(claims["iat"].as_u64() <= Some(jsonwebtoken::get_current_timestamp()));
@@ -120,7 +128,7 @@ impl Transmitter {
 
 fn url_path(url: &Value) -> String {
     let url = url.as_str().expect("a URL");
-    url.strip_prefix("https://jeton.example").expect("this node's").to_owned()
+    url.strip_prefix("https://jeton.example").expect("a URL of this node").to_owned()
 }
 
 fn string_set(array: &Value) -> BTreeSet<&str> {
@@ -133,7 +141,7 @@ fn is_verification_event(claims: &Value, stream: &Value, state: &str) -> bool {
     claims["sub_id"] == subject && claims["events"][VERIFICATION]["state"] == state
 }
 
-/// `openid-ssf-transmitter-metadata`.
+/// Reproduces the conformance module `openid-ssf-transmitter-metadata`.
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_contains_the_required_fields() {
     let rig = start().await;
@@ -142,6 +150,7 @@ async fn metadata_contains_the_required_fields() {
     for name in ["jwks_uri", "configuration_endpoint", "status_endpoint", "verification_endpoint"] {
         assert!(metadata[name].as_str().is_some_and(|url| url.starts_with("https://")), "{name}");
     }
+
     let schemes = metadata["authorization_schemes"].as_array().expect("schemes");
     assert!(schemes.contains(&json!({ "spec_urn": "urn:ietf:rfc:6749" })));
     assert_eq!(metadata["default_subjects"], "ALL");
@@ -149,17 +158,21 @@ async fn metadata_contains_the_required_fields() {
     assert!(methods.contains("urn:ietf:rfc:8935") && methods.contains("urn:ietf:rfc:8936"));
     let members = string_set(&metadata["critical_subject_members"]);
     assert_eq!(members, BTreeSet::from(["application", "device", "session"]));
+
     let keys = get(rig.addr, &url_path(&metadata["jwks_uri"])).await.json();
     for key in keys["keys"].as_array().expect("keys") {
         assert_eq!((&key["kty"], &key["use"]), (&json!("RSA"), &json!("sig")));
         assert!(key["kid"].is_string() && key.get("d").is_none());
+
+        // The modulus has at least 256 bytes, encoded in base64.
         assert!(key["n"].as_str().is_some_and(|n| n.len() >= 256 * 4 / 3), "2,048 bits");
     }
     rig.stop().await;
 }
 
-/// `openid-ssf-stream-control-happy-path`, `…-create-stream-without-delivery`,
-/// `…-create-stream-with-duplicate-config`, `…-poll-endpoint-url-unique-per-stream`.
+/// Reproduces the conformance modules `openid-ssf-stream-control-happy-path`,
+/// `…-create-stream-without-delivery`, `…-create-stream-with-duplicate-config` and
+/// `…-poll-endpoint-url-unique-per-stream`.
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_configuration_matches_the_receivers_requests() {
     let node = Transmitter::start().await;
@@ -168,23 +181,28 @@ async fn stream_configuration_matches_the_receivers_requests() {
     let mut requested_events = known_events.to_vec();
     requested_events
         .push("https://schemas.openid.net/secevent/suite/event-type/unknown".to_owned());
+
     let created =
         node.create(json!({ "description": "suite", "events_requested": requested_events })).await;
     assert_eq!((&created["iss"], &created["aud"]), (&json!(ISSUER), &json!("suite")));
     assert_eq!(created["delivery"]["method"], "urn:ietf:rfc:8936");
     let known_events = BTreeSet::from(known_events.each_ref().map(String::as_str));
-    assert_eq!(string_set(&created["events_delivered"]), known_events, "no unknown one");
+    assert_eq!(string_set(&created["events_delivered"]), known_events, "only known event types");
     assert!(string_set(&created["events_supported"]).is_superset(&known_events));
 
     let id = created["stream_id"].clone();
-    let path = format!("{STREAM_PATH}?stream_id={}", id.as_str().expect("a name"));
+    let path = format!("{STREAM_PATH}?stream_id={}", id.as_str().expect("a stream id"));
     let read = async || node.send_as_receiver("GET", &path, &Value::Null).await.json();
     assert_eq!(read().await, created);
+
+    // PATCH changes only the given fields.
     let change = json!({ "stream_id": id, "description": "changed" });
     let changed = node.send_as_receiver("PATCH", STREAM_PATH, &change).await;
     assert_eq!((changed.status, &changed.json()), (200, &read().await));
     assert_eq!(changed.json()["description"], "changed");
-    assert_eq!(changed.json()["events_delivered"], created["events_delivered"], "left alone");
+    assert_eq!(changed.json()["events_delivered"], created["events_delivered"], "unchanged");
+
+    // PUT replaces the configuration, so the description is removed.
     let revoked = json!([format!("{CAEP}session-revoked")]);
     let (url, _calls) = spawn_receiver(|_| Some(202)).await;
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
@@ -198,10 +216,12 @@ async fn stream_configuration_matches_the_receivers_requests() {
         (&revoked, &revoked)
     );
 
+    // Each stream has its own poll URL.
     let other = node.create(json!({})).await;
     assert_ne!(other["delivery"]["endpoint_url"], created["delivery"]["endpoint_url"]);
     let all = node.send_as_receiver("GET", STREAM_PATH, &Value::Null).await.json();
     assert!(all.as_array().expect("streams").contains(&other), "{all}");
+
     for status in ["paused", "disabled", "enabled"] {
         let set = json!({ "stream_id": id, "status": status, "reason": "suite" });
         let set = node.send_as_receiver("POST", STATUS_PATH, &set).await;
@@ -209,17 +229,19 @@ async fn stream_configuration_matches_the_receivers_requests() {
         let path = path.replace(STREAM_PATH, STATUS_PATH);
         assert_eq!(node.send_as_receiver("GET", &path, &Value::Null).await.json(), set.json());
     }
+
     assert_eq!(node.send_as_receiver("DELETE", &path, &Value::Null).await.status, 204);
     node.rig.stop().await;
 }
 
-/// `openid-ssf-stream-control-error-…`, `openid-ssf-transmitter-stream-verification-error-…`,
+/// Reproduces the conformance modules `openid-ssf-stream-control-error-…`,
+/// `openid-ssf-transmitter-stream-verification-error-…` and
 /// `openid-ssf-transmitter-poll-endpoint-authorization`.
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_requests_get_the_status_codes_of_the_specification() {
     let node = Transmitter::start().await;
     let stream = node.create(json!({})).await;
-    let id = stream["stream_id"].as_str().expect("a name");
+    let id = stream["stream_id"].as_str().expect("a stream id");
     let with_stream_id = |path: &str, id: &str| format!("{path}?stream_id={id}");
     let poll = url_path(&stream["delivery"]["endpoint_url"]);
     let enable_request = |id: &str| json!({ "stream_id": id, "status": "enabled" });
@@ -239,8 +261,10 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
         let header = response.header("www-authenticate").unwrap_or_default().to_owned();
         (response.status, header)
     };
+
+    // Every endpoint responds with 401 to a missing or invalid token.
     for (method, path, body) in calls(id).into_iter().chain(more) {
-        // A caller without a token gets no error code.
+        // The challenge for a caller without a token has no error code, so check only the status.
         let anonymous = send_authorized(&node.rig, "", method, &path, &body).await;
         assert_eq!(challenge(&anonymous).0, 401, "{method} {path}: {anonymous:?}");
         for token in ["Bearer invalid", "Bearer e30.e30.e30"] {
@@ -249,15 +273,20 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
             assert_eq!(challenge(&response), want, "{method} {path}: {response:?}");
         }
     }
+
+    // A token in the query string doesn't authenticate the caller.
     let token = node.token("ssf.manage").replace("Bearer ", "");
     let query = format!("{}&access_token={token}", with_stream_id(STREAM_PATH, id));
     let headers = [("Content-Type", "application/json")];
     let response = crate::web::request(node.rig.addr, "GET", &query, &headers, b"").await;
-    assert_eq!(challenge(&response), (401, "Bearer".to_owned()), "a token in the URL is none");
+    assert_eq!(challenge(&response), (401, "Bearer".to_owned()), "the token is ignored");
+
+    // A read-only token can't create a stream.
     let response =
         send_authorized(&node.rig, &node.token("ssf.read"), "POST", STREAM_PATH, &json!({})).await;
     assert_eq!(challenge(&response), (403, "Bearer error=\"insufficient_scope\"".to_owned()));
 
+    // Malformed JSON gets 400.
     let manage_token = node.token("ssf.manage");
     for (method, path) in [
         ("POST", STREAM_PATH),
@@ -273,6 +302,8 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
             assert_eq!(response.status, 400, "{method} {path} {broken}: {response:?}");
         }
     }
+
+    // Every request for a deleted stream gets 404.
     let path = with_stream_id(STREAM_PATH, id);
     assert_eq!(node.send_as_receiver("DELETE", &path, &Value::Null).await.status, 204);
     for (method, path, body) in calls(id) {
@@ -282,9 +313,9 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
     node.rig.stop().await;
 }
 
-/// `openid-ssf-transmitter-stream-verification-poll-only`, `…-poll-and-ack`, `…-ack-only`,
-/// `…-set-errs`, `openid-ssf-transmitter-paused-stream-holds-events`,
-/// `…-disabled-stream-drops-events`.
+/// Reproduces the conformance modules `openid-ssf-transmitter-stream-verification-poll-only`,
+/// `…-poll-and-ack`, `…-ack-only`, `…-set-errs`,
+/// `openid-ssf-transmitter-paused-stream-holds-events` and `…-disabled-stream-drops-events`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_verified_by_polls() {
     let node = Transmitter::start().await;
@@ -293,23 +324,31 @@ async fn a_stream_is_verified_by_polls() {
         let request = json!({ "stream_id": stream["stream_id"], "state": state });
         assert_eq!(node.send_as_receiver("POST", VERIFY_PATH, &request).await.status, 204);
     };
+
     verify("one").await;
     let first = node.poll(&stream, json!({ "maxEvents": 10 })).await;
     assert!(first.len() == 1 && is_verification_event(&first[0], &stream, "one"), "{first:?}");
+
+    // Acknowledge an event and fetch the next one in the same request.
     verify("two").await;
     let ack = json!({ "maxEvents": 10, "ack": [first[0]["jti"]] });
     let second = node.poll(&stream, ack).await;
     assert!(second.len() == 1 && is_verification_event(&second[0], &stream, "two"), "{second:?}");
+
+    // Acknowledge without fetching.
     let ack = json!({ "maxEvents": 0, "ack": [second[0]["jti"]] });
     assert_eq!(node.poll(&stream, ack).await, [Value::Null; 0]);
+
+    // Report an error for an event.
     verify("three").await;
     let third = node.poll(&stream, json!({})).await;
-    let jti = third[0]["jti"].as_str().expect("a name");
+    let jti = third[0]["jti"].as_str().expect("a jti");
     let errors = json!({ jti: { "err": "authentication_failed", "description": "suite" } });
     let events = node.poll(&stream, json!({ "maxEvents": 0, "setErrs": errors })).await;
     assert_eq!(events, [Value::Null; 0]);
     node.poll(&stream, json!({ "ack": [jti] })).await;
 
+    // A paused stream retains an event, and a disabled stream drops it.
     let set = async |status: &str| {
         let request = json!({ "stream_id": stream["stream_id"], "status": status });
         assert_eq!(node.send_as_receiver("POST", STATUS_PATH, &request).await.status, 200);
@@ -321,6 +360,8 @@ async fn a_stream_is_verified_by_polls() {
         set("enabled").await;
         let events = node.poll(&stream, json!({})).await;
         assert_eq!(events.len(), retained, "{status}");
+
+        // In both cases, the enabled stream delivers new events.
         verify("again").await;
         let events = node.poll(&stream, json!({})).await;
         assert!(
@@ -333,7 +374,8 @@ async fn a_stream_is_verified_by_polls() {
     node.rig.stop().await;
 }
 
-/// `openid-ssf-transmitter-stream-verification-long-poll`. Many proxies end a call after 30 s.
+/// Reproduces the conformance module `openid-ssf-transmitter-stream-verification-long-poll`. Many
+/// proxies abort a request after 30 s, so the node must respond earlier.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_long_poll_returns_before_proxies_time_out() {
     let node = Transmitter::start().await;
@@ -346,7 +388,8 @@ async fn idle_long_poll_returns_before_proxies_time_out() {
     node.rig.stop().await;
 }
 
-/// `openid-ssf-transmitter-stream-verification-push`, `…-push-no-auth`.
+/// Reproduces the conformance modules `openid-ssf-transmitter-stream-verification-push` and
+/// `…-push-no-auth`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_verified_by_a_push() {
     let node = Transmitter::start().await;
@@ -357,12 +400,14 @@ async fn a_stream_is_verified_by_a_push() {
             delivery["authorization_header"] = header_value.into();
         }
         let stream = node.create(json!({ "delivery": delivery })).await;
+
         let request = json!({ "stream_id": stream["stream_id"], "state": "pushed" });
         assert_eq!(node.send_as_receiver("POST", VERIFY_PATH, &request).await.status, 204);
         wait_for_calls(&calls, |calls| {
             calls.iter().any(|call| is_verification_event(&call.claims, &stream, "pushed"))
         })
         .await;
+
         let head = first_call_headers(&calls);
         let header_value = head.iter().find_map(|line| line.strip_prefix("authorization: "));
         assert_eq!(header_value, authorization.map(str::to_lowercase).as_deref());
@@ -376,11 +421,12 @@ async fn a_stream_is_verified_by_a_push() {
 }
 
 fn first_call_headers(calls: &Calls) -> Vec<String> {
-    let calls = calls.lock().expect("nobody panics");
+    let calls = calls.lock().expect("not poisoned");
     calls[0].head.lines().map(str::to_owned).collect()
 }
 
-/// Returns whether `subject` is a user, or a complex subject whose members are all simple.
+/// Returns whether the subject identifier has the format `iss_sub`, or the format `complex` with
+/// only `iss_sub`, `opaque` and `jwt_id` members.
 fn is_known_subject(subject: &Value) -> bool {
     let is_simple = |member: &Value| match member["format"].as_str() {
         Some("iss_sub") => member["iss"].is_string() && member["sub"].is_string(),
@@ -398,11 +444,13 @@ fn is_known_subject(subject: &Value) -> bool {
     }
 }
 
-/// `openid-ssf-transmitter-stream-caep-interop`.
+/// Reproduces the conformance module `openid-ssf-transmitter-stream-caep-interop`.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_conform_to_the_caep_interoperability_profile() {
     let node = Transmitter::start().await;
     let stream = node.create(json!({})).await;
+
+    // Cause the events that the node generates from revocations.
     let service = |method: &str| format!("/v1/{method}");
     let session = json!({ "session": "one", "subject": "alice" });
     node.call_as_server(&service("SessionService/CreateSession"), session).await;
@@ -417,6 +465,8 @@ async fn events_conform_to_the_caep_interoperability_profile() {
     for (method, request) in revocations {
         node.call_as_server(&service(&format!("RevocationService/{method}")), request).await;
     }
+
+    // Send the events that only the authorization server can know of.
     let status =
         |now: &str, before: &str| json!({ "current_status": now, "previous_status": before });
     let mut compliance_change = status("not-compliant", "compliant");
@@ -448,10 +498,12 @@ async fn events_conform_to_the_caep_interoperability_profile() {
         assert!(!reason.is_empty() && reason.values().all(Value::is_string), "{claims}");
         seen.insert(kind.as_str());
     }
+
     let caep = string_set(&stream["events_delivered"])
         .into_iter()
         .filter(|event_type| event_type.starts_with(CAEP));
-    assert_eq!(seen, caep.collect(), "all that it has promised");
+    assert_eq!(seen, caep.collect(), "every advertised type arrives");
+
     let compliance_change = events
         .iter()
         .find(|claims| claims["events"].to_string().contains("device-compliance-change"));

@@ -53,9 +53,10 @@ async fn start_with_access_control(adjust: impl FnOnce(&mut Config)) -> (Rig, St
     (Rig::start_as(dir, config, Some(key.clone())).await, key.reveal().to_string())
 }
 
+/// Opens a connection, and sends `bytes` on it.
 async fn open(addr: SocketAddr, bytes: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(addr).await.expect("a connection");
-    // The node may close it at once.
+    // Ignore write errors, because the node may close the connection at once.
     let _ = stream.write_all(bytes).await;
     stream
 }
@@ -75,6 +76,7 @@ async fn assert_pong(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
     read_until(stream, b"+PONG").await;
 }
 
+/// Waits for the node to close `stream`. Returns `false` on a timeout.
 async fn is_closed(stream: &mut TcpStream) -> bool {
     timeout(TEST_TIMEOUT / 2, stream.read_to_end(&mut Vec::new())).await.is_ok()
 }
@@ -83,6 +85,7 @@ fn auth(key: &str) -> Vec<u8> {
     format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{key}\r\n", key.len()).into_bytes()
 }
 
+/// Revokes alice through the JSON API on a new connection, and returns the HTTP status.
 async fn log_out(addr: SocketAddr, key: &str) -> u16 {
     let bearer = format!("Bearer {key}");
     let headers = [("Content-Type", "application/json"), ("Authorization", &*bearer)];
@@ -107,6 +110,8 @@ async fn authenticated_callers_evict_unauthenticated_connections_of_every_protoc
         for _ in 0..160 {
             unauthenticated.push(open(rig.addr, prefix).await);
         }
+
+        // Callers with credentials are still served by the JSON, OAuth and Redis protocols.
         let label = prefix.escape_ascii();
         assert_eq!(log_out(rig.addr, &key).await, 200, "{label}");
         let form =
@@ -114,6 +119,8 @@ async fn authenticated_callers_evict_unauthenticated_connections_of_every_protoc
         assert_eq!(request(rig.addr, "POST", REVOKE, &form, b"token=a").await.status, 200);
         read_until(&mut open(rig.addr, &auth(&key)).await, b"+OK").await;
         assert_eq!(get(rig.addr, "/openapi.json").await.status, 200, "public paths are served");
+
+        // The oldest unauthenticated connection was evicted.
         assert!(is_closed(&mut unauthenticated[0]).await, "{label}");
     }
     rig.stop().await;
@@ -126,6 +133,8 @@ async fn authenticated_caller_is_served_during_a_connection_flood() {
     let mut flood = JoinSet::new();
     let mut pooled = open(addr, &auth(&key)).await;
     read_until(&mut pooled, b"+OK").await;
+
+    // Each flooding task reconnects as soon as the node has closed its connection.
     for prefix in INCOMPLETE_REQUESTS.into_iter().cycle().take(200) {
         flood.spawn(async move {
             loop {
@@ -133,6 +142,8 @@ async fn authenticated_caller_is_served_during_a_connection_flood() {
             }
         });
     }
+
+    // New and existing authenticated connections both work.
     for _ in 0..5 {
         assert_eq!(log_out(addr, &key).await, 200);
     }
@@ -144,12 +155,16 @@ async fn authenticated_caller_is_served_during_a_connection_flood() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_more_callers_log_in_than_the_limit_allows() {
     let (rig, key) = start_with_access_control(|config| config.connections_max = 2).await;
+
+    // The rig's own connection takes one of the two slots.
     let mut late = open(rig.addr, b"").await;
     let mut early = open(rig.addr, b"").await;
     assert_pong(&mut late).await;
     early.write_all(&auth(&key)).await.expect("sent");
     read_until(&mut early, b"+OK").await;
-    assert!(is_closed(&mut late).await, "it gave way");
+    assert!(is_closed(&mut late).await, "the anonymous connection is evicted");
+
+    // Both slots are authenticated now, so further callers are refused.
     read_until(&mut open(rig.addr, &auth(&key)).await, b"-ERR max number of clients").await;
     assert_eq!(log_out(rig.addr, &key).await, 429);
     rig.stop().await;
@@ -158,6 +173,8 @@ async fn no_more_callers_log_in_than_the_limit_allows() {
 #[tokio::test]
 async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
     const DAY: Duration = Duration::from_secs(86_400);
+
+    // Start a node that accepts both TLS and plaintext.
     let tls_dir = tempfile::tempdir().expect("a directory");
     let (authority, _) = Authority::new("acme", DAY).expect("an authority");
     let save = |name: &str, text: &str| {
@@ -179,9 +196,13 @@ async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
         config.access_operators = vec!["ops.example".to_owned()];
     })
     .await;
+
+    // This connection is authenticated by its client certificate.
     let tls = Arc::new(ClientTls::new(issue(Purpose::Client, "ops.example"), None).http1());
     let uri = format!("https://{}/", rig.addr).parse().expect("a URL");
     let mut certified = Dialer::servers(tls).call(uri).await.expect("a connection").into_inner();
+
+    // These connections never authenticate.
     let mut health = HealthClient::new(rig.connect().await);
     let mut watch =
         health.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
@@ -190,15 +211,20 @@ async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
     for prefix in INCOMPLETE_REQUESTS.into_iter().chain([handshake, PING, &auth("jkey_wrong")]) {
         unauthenticated.push(open(rig.addr, prefix).await);
     }
+
+    // These connections are used again later, or need a special check.
     let mut pooled = open(rig.addr, b"").await;
     let mut http2 = open(rig.addr, HTTP2_PREFACE).await;
     let mut resets = open(rig.addr, PING).await;
     let mut prober = open(rig.addr, PROBE).await;
     assert!(!read_until(&mut prober, b"ok\n").await.contains("connection: close"));
     let mut silent_prober = open(rig.addr, b"").await;
+
     // This reply proves that the node has accepted all earlier connections.
     assert_pong(&mut open(rig.addr, b"").await).await;
 
+    // Before the deadline, `pooled` authenticates. `RESET` must not extend the deadline. A health
+    // check on an old connection is served, but its response closes the connection.
     let early = Duration::from_secs(30);
     advance_time(early).await;
     pooled.write_all(&auth(&key)).await.expect("sent");
@@ -208,17 +234,21 @@ async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
     silent_prober.write_all(PROBE).await.expect("sent");
     assert!(read_until(&mut silent_prober, b"ok\n").await.contains("connection: close"));
 
+    // At the deadline, HTTP/2 gets a `GOAWAY`. All unauthenticated connections close soon after.
     advance_time(IDENTIFY_TIMEOUT - early).await;
     read_until(&mut http2, GOAWAY).await;
     advance_time(Duration::from_secs(5)).await;
     for (index, connection) in
         unauthenticated.iter_mut().chain([&mut resets, &mut http2]).enumerate()
     {
-        assert!(is_closed(connection).await, "stranger {index}");
+        assert!(is_closed(connection).await, "unauthenticated connection {index} is still open");
     }
+
     let ended = async { while let Ok(Some(_)) = watch.message().await {} };
     timeout(TEST_TIMEOUT, ended).await.expect("an anonymous stream ends");
-    health.check(HealthCheckRequest::default()).await.expect("its channel connects again");
+    health.check(HealthCheckRequest::default()).await.expect("the channel reconnects");
+
+    // The authenticated connections stay open.
     assert_pong(&mut pooled).await;
     assert_pong(&mut certified).await;
     rig.stop().await;
@@ -231,8 +261,10 @@ async fn without_access_control_a_complete_request_identifies_its_caller() {
     config.connections_max = 3;
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
+
     let mut pooled = open(rig.addr, b"").await;
     assert_pong(&mut pooled).await;
+
     let mut unauthenticated = Vec::new();
     for prefix in INCOMPLETE_REQUESTS
         .into_iter()
@@ -242,12 +274,15 @@ async fn without_access_control_a_complete_request_identifies_its_caller() {
     }
     let mut unused = open(rig.addr, b"").await;
     assert_eq!(log_out(rig.addr, "any").await, 200);
+
     advance_time(IDENTIFY_TIMEOUT).await;
     assert_pong(&mut pooled).await;
     advance_time(Duration::from_secs(5)).await;
     for (index, connection) in unauthenticated.iter_mut().enumerate() {
-        assert!(is_closed(connection).await, "stranger {index}");
+        assert!(is_closed(connection).await, "unauthenticated connection {index} is still open");
     }
+
+    // A connection that has completed a request stays open, and so does one that has sent nothing.
     assert_pong(&mut pooled).await;
     drop(pooled);
     assert_pong(&mut unused).await;
@@ -258,13 +293,17 @@ async fn without_access_control_a_complete_request_identifies_its_caller() {
 async fn unauthenticated_buffers_are_limited_but_a_large_request_after_auth_succeeds() {
     let (rig, key) = start_with_access_control(|_| {}).await;
     let mut small = open(rig.addr, PING).await;
+
+    // These incomplete requests add up to 40 MB, more than unauthenticated callers may buffer.
     let value = "v".repeat(200_000);
     let unfinished = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000\r\n{value}");
     let mut unauthenticated = Vec::new();
     for _ in 0..200 {
         unauthenticated.push(open(rig.addr, unfinished.as_bytes()).await);
     }
-    assert!(is_closed(&mut unauthenticated[0]).await, "40 MB are more than strangers may hold");
+    assert!(is_closed(&mut unauthenticated[0]).await, "the oldest large request is evicted");
+
+    // The same request succeeds after `AUTH`, and the connection with a small buffer is still open.
     let pipelined = [&auth(&key), unfinished.as_bytes(), b"\r\n"].concat();
     read_until(&mut open(rig.addr, &pipelined).await, b"+OK\r\n+OK").await;
     assert_pong(&mut small).await;
@@ -279,6 +318,8 @@ async fn peer_port_limits_unauthenticated_connections() {
     for prefix in [&b""[..], b"P"].into_iter().cycle().take(100) {
         unauthenticated.push(open(addr, prefix).await);
     }
+
+    // The node has evicted the oldest connections.
     for connection in &mut unauthenticated[..60] {
         assert!(is_closed(connection).await);
     }

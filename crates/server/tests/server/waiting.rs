@@ -20,7 +20,8 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus}
 use crate::rig::{Rig, TEST_TIMEOUT, config, with_deadline};
 use crate::web::get;
 
-/// A server with `bootstrap_expect` 0 over an empty directory.
+/// A server that waits to join or form a cluster: its data directory is empty, and its
+/// `bootstrap_expect` is 0.
 struct WaitingNode {
     addr: std::net::SocketAddr,
     channel: Channel,
@@ -34,11 +35,13 @@ pub async fn add_stopped_learner(rig: &Rig) {
     let peer = jeton_harness::ports::free_address().expect("a free port");
     let WaitingNode { stop, running, _dir, .. } =
         WaitingNode::start_with(|config| config.peer_listen = peer).await;
+
     let add = admin::AddMemberRequest { peer_address: peer.to_string(), voter: false };
     ClusterServiceClient::new(rig.channel.clone())
         .add_member(with_deadline(add))
         .await
         .expect("added");
+
     drop(stop);
     running.await.expect("no panic").expect("an orderly stop");
 }
@@ -53,6 +56,7 @@ impl WaitingNode {
         let mut config = config(dir.path());
         config.bootstrap_expect = 0;
         configure(&mut config);
+
         let app = App::build(config).await.expect("a server");
         let addr = app.client_addr();
         let endpoint = Endpoint::from_shared(format!("http://{addr}"));
@@ -60,7 +64,8 @@ impl WaitingNode {
         let running = tokio::spawn(app.run(async move {
             let _ = stopped.await;
         }));
-        let channel = endpoint.expect("a good address").connect().await.expect("a connection");
+
+        let channel = endpoint.expect("a valid address").connect().await.expect("a connection");
         let node = Self { addr, channel, stop, running, _dir: dir };
         node.wait_for_state(admin::NodeState::Waiting).await;
         node
@@ -78,21 +83,21 @@ impl WaitingNode {
     async fn wait_for_state(&self, state: admin::NodeState) {
         let deadline = Instant::now() + TEST_TIMEOUT;
         while self.status().await.state() != state {
-            assert!(Instant::now() < deadline, "it never became {state:?}");
+            assert!(Instant::now() < deadline, "the node never became {state:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
     async fn health(&self) -> ServingStatus {
         let mut health = HealthClient::new(self.channel.clone());
-        let response = health.check(HealthCheckRequest::default()).await.expect("an answer");
+        let response = health.check(HealthCheckRequest::default()).await.expect("a response");
         response.into_inner().status()
     }
 
     async fn stop(self) {
         let _ = self.stop.send(());
         let ended = tokio::time::timeout(TEST_TIMEOUT, self.running).await;
-        ended.expect("it stops in time").expect("no panic").expect("it stops cleanly");
+        ended.expect("the node stops in time").expect("no panic").expect("a clean shutdown");
     }
 }
 
@@ -112,15 +117,17 @@ async fn waiting_node_reports_why_it_is_not_ready_and_refuses_other_calls() {
     for hint in ["jeton cluster add", "jeton cluster init"] {
         assert!(status.why_not_ready.contains(hint), "{}", status.why_not_ready);
     }
+
     let mut tenants = TenantServiceClient::new(node.channel.clone());
     let listed = tenants.list_tenants(with_deadline(admin::ListTenantsRequest::default())).await;
-    assert_not_started(&listed.expect_err("it serves no tenants"));
+    assert_not_started(&listed.expect_err("ListTenants needs a cluster"));
     let added = node.cluster().add_member(with_deadline(admin::AddMemberRequest::default())).await;
-    assert_not_started(&added.expect_err("it adds nobody"));
+    assert_not_started(&added.expect_err("AddMember needs a cluster"));
     let mut pipelines = PipelineServiceClient::new(node.channel.clone());
     let requests = tokio_stream::iter([v1::PipelineRequest::default()]);
     let opened = pipelines.pipeline(requests).await;
-    assert_not_started(&opened.expect_err("it opens no pipeline"));
+    assert_not_started(&opened.expect_err("Pipeline needs a cluster"));
+
     let ready = get(node.addr, "/readyz").await;
     assert_eq!(ready.status, 503);
     assert_eq!(get(node.addr, "/livez").await.status, 200);
@@ -131,36 +138,43 @@ async fn waiting_node_reports_why_it_is_not_ready_and_refuses_other_calls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_forms_its_cluster_on_request_and_serves_on_the_same_connection() {
     let node = WaitingNode::start().await;
+
+    // A list of initial members must include this node.
     let members = vec!["10.9.9.9:7402".to_owned()];
     let rejected =
         node.cluster().init_cluster(with_deadline(admin::InitClusterRequest { members })).await;
-    let rejected = Failure::from(&rejected.expect_err("it is not among them"));
+    let rejected = Failure::from(&rejected.expect_err("the node is not in the list"));
     assert_eq!((rejected.code, &*rejected.reason), (Code::InvalidArgument, "INVALID_REQUEST"));
+
     let init = || admin::InitClusterRequest { members: Vec::new() };
     let initialized =
         node.cluster().init_cluster(with_deadline(init())).await.expect("a cluster").into_inner();
     assert!(initialized.created);
+
     node.wait_for_state(admin::NodeState::Running).await;
     let deadline = Instant::now() + TEST_TIMEOUT;
     while node.health().await != ServingStatus::Serving {
-        assert!(Instant::now() < deadline, "it never serves");
+        assert!(Instant::now() < deadline, "the node never started serving");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+
+    // Repeating the call returns the existing cluster, even with a different member list.
     let again =
-        node.cluster().init_cluster(with_deadline(init())).await.expect("the same").into_inner();
+        node.cluster().init_cluster(with_deadline(init())).await.expect("a response").into_inner();
     assert_eq!((&again.cluster_id, again.created), (&initialized.cluster_id, false));
     let others = vec!["10.9.9.9:7402".to_owned()];
     let others = admin::InitClusterRequest { members: others };
     let repeated =
-        node.cluster().init_cluster(with_deadline(others)).await.expect("the same").into_inner();
+        node.cluster().init_cluster(with_deadline(others)).await.expect("a response").into_inner();
     assert_eq!(
         (repeated.cluster_id, repeated.created),
         (initialized.cluster_id, false),
-        "whatever is asked for"
+        "the member list of a repeated call is ignored"
     );
+
     let mut tenants = TenantServiceClient::new(node.channel.clone());
     let listed = tenants.list_tenants(with_deadline(admin::ListTenantsRequest::default())).await;
-    assert!(listed.expect("it serves").into_inner().tenants.is_empty());
+    assert!(listed.expect("the node serves calls").into_inner().tenants.is_empty());
     node.stop().await;
 }
 
@@ -173,12 +187,14 @@ async fn node_with_a_required_audit_log_can_form_a_cluster() {
         (config.audit_log, config.audit_log_required) = (file.clone(), true);
     });
     let node = node.await;
+
     let initialized =
         node.cluster().init_cluster(with_deadline(admin::InitClusterRequest::default())).await;
     assert!(initialized.expect("a cluster").into_inner().created);
+
     let deadline = Instant::now() + TEST_TIMEOUT;
     while !std::fs::read_to_string(&file).expect("a log").contains("\"InitCluster\"") {
-        assert!(Instant::now() < deadline, "it has no line");
+        assert!(Instant::now() < deadline, "InitCluster never appeared in the audit log");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     node.stop().await;

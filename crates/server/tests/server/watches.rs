@@ -1,4 +1,7 @@
-//! A watcher receives every event once, in order, and knows how fresh its data is.
+//! A watcher receives every event once and in order, and can check that it is up to date.
+//!
+//! For that check it sends a `Probe` (a heartbeat request). The node responds with an `Echo`, after
+//! it has sent the events that happened before the probe.
 
 use std::time::Duration;
 
@@ -18,9 +21,11 @@ use v1::watch_response::Response;
 use crate::rig::{Rig, TENANT, TEST_TIMEOUT, name, with_deadline};
 use crate::web::{call, get};
 
+/// The client side of an open `Watch` stream.
 struct Watcher {
     requests: mpsc::Sender<v1::WatchRequest>,
     responses: Streaming<v1::WatchResponse>,
+    /// The feed position at which the stream started.
     started: v1::FeedPosition,
 }
 
@@ -37,7 +42,8 @@ async fn try_watch_over(
     let (requests, outgoing) = mpsc::channel(64);
     let start = v1::WatchStart { tenant: tenant.to_owned(), from };
     let start = v1::watch_request::Request::Start(start);
-    requests.send(v1::WatchRequest { request: Some(start) }).await.expect("open");
+    requests.send(v1::WatchRequest { request: Some(start) }).await.expect("an open stream");
+
     let mut responses = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
     let first = timeout(TEST_TIMEOUT, responses.message()).await.expect("in time")?;
     match first.and_then(|message| message.response) {
@@ -59,12 +65,14 @@ impl Watcher {
         }
     }
 
+    /// Sends a heartbeat request. The node responds with an `Echo` that carries `nonce`.
     async fn probe(&mut self, nonce: u64) {
         let probe = v1::watch_request::Request::Probe(v1::WatchProbe { nonce });
-        self.requests.send(v1::WatchRequest { request: Some(probe) }).await.expect("open");
+        self.requests.send(v1::WatchRequest { request: Some(probe) }).await.expect("an open stream");
     }
 }
 
+/// Revokes `subject` with request id `number`, and returns the position of the revocation.
 async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
     let revocation = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
@@ -73,12 +81,12 @@ async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
         ..v1::RevokeWhereRequest::default()
     };
     let response =
-        rig.revocations().revoke_where(with_deadline(revocation)).await.expect("an answer");
+        rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
     response.into_inner().position
 }
 
 fn position(event: &v1::RevocationEvent) -> u64 {
-    event.at.as_ref().expect("a place").position
+    event.at.as_ref().expect("a position").position
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,13 +94,17 @@ async fn events_are_pushed_immediately_and_precede_a_later_echo() {
     let rig = Rig::start().await;
     let mut watcher = try_watch(&rig, None).await.expect("watching");
     let mut other = try_watch(&rig, None).await.expect("watching");
+
     let first = revoke_subject(&rig, "alice", 20).await;
-    assert_eq!(position(&watcher.event().await), first, "without being asked");
+    assert_eq!(position(&watcher.event().await), first, "pushed without a probe");
+
+    // An event from before a probe arrives before the probe's echo.
     let second = revoke_subject(&rig, "bob", 21).await;
     watcher.probe(7).await;
     assert_eq!(position(&watcher.event().await), second);
     let Response::Echo(echo) = watcher.next().await else { panic!("not an echo") };
-    assert!(echo.nonce == 7 && echo.at.expect("a place").position >= second);
+    assert!(echo.nonce == 7 && echo.at.expect("a position").position >= second);
+
     for want in [first, second] {
         assert_eq!(position(&other.event().await), want, "every watcher receives every event");
     }
@@ -103,11 +115,15 @@ async fn events_are_pushed_immediately_and_precede_a_later_echo() {
 async fn an_echo_is_incomplete_until_the_events_of_a_predicate_are_sent() {
     let rig = Rig::start().await;
     let mut watcher = try_watch(&rig, None).await.expect("watching");
+
+    // A revocation by region is a predicate, so the node finds its matches in the background.
     let attributes = json!({ "region": "eu" });
     let new = json!({ "tenant": TENANT, "session": "s", "subject": "a", "attributes": attributes });
     assert_eq!(call(rig.addr, "/v1/SessionService/CreateSession", &new).await.status, 200);
     let revocation = json!({ "tenant": TENANT, "region": "eu" });
     assert_eq!(call(rig.addr, "/v1/RevocationService/RevokeWhere", &revocation).await.status, 200);
+
+    // Probe until an echo is complete. The session's event must have arrived by then.
     let mut events = 0;
     watcher.probe(1).await;
     let echo = loop {
@@ -118,7 +134,9 @@ async fn an_echo_is_incomplete_until_the_events_of_a_predicate_are_sent() {
         }
     };
     assert_eq!(events, 1);
-    assert!((1..echo.at.expect("a place").at_unix_ms).contains(&echo.horizon_unix_ms));
+
+    // The horizon, where the retained history of events begins, is set and lies in the past.
+    assert!((1..echo.at.expect("a position").at_unix_ms).contains(&echo.horizon_unix_ms));
     rig.stop().await;
 }
 
@@ -128,16 +146,19 @@ async fn watch_resumes_from_a_valid_position_and_refuses_invalid_ones() {
     let watcher = try_watch(&rig, None).await.expect("watching");
     let cursor = watcher.started.clone();
     drop(watcher);
+
     let mut positions = Vec::new();
     for (number, subject) in (20..).zip(["a", "b", "c"]) {
         positions.push(revoke_subject(&rig, subject, number).await);
     }
-    let mut resumed = try_watch(&rig, Some(cursor.clone())).await.expect("known");
+
+    let mut resumed = try_watch(&rig, Some(cursor.clone())).await.expect("a valid position");
     let first = resumed.event().await;
     assert_eq!(position(&first), positions[0]);
-    let mut later = try_watch(&rig, first.at).await.expect("known");
+    let mut later = try_watch(&rig, first.at).await.expect("a valid position");
     assert_eq!(position(&later.event().await), positions[1], "received events are not sent again");
 
+    // A position is refused if it belongs to another cluster, is too old, or lies in the future.
     let reason = |status: Status| Failure::from(&status).reason.into_owned();
     let refused = |from| {
         let rig = &rig;
@@ -172,6 +193,7 @@ async fn watch_start_errors_follow_the_documented_precedence() {
         (TENANT, this_cluster, "INVALID_REQUEST"),
         (TENANT, known, "COMPACTED"),
     ];
+
     for (tenant, from, reason) in faults {
         let refused = try_watch_over(rig.channel.clone(), tenant, Some(from)).await;
         let failure = Failure::from(&refused.err().expect(reason));
@@ -184,23 +206,27 @@ async fn watch_start_errors_follow_the_documented_precedence() {
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_returns_active_revocations_and_a_resume_position() {
     let rig = Rig::start().await;
+
     // Write more revocations than fit into one snapshot part.
     let mut revoked = Vec::new();
     for number in 0..130_u8 {
         revoked.push(revoke_subject(&rig, &format!("subject {number}"), number + 10).await);
     }
+
     let mut client = WatchServiceClient::new(rig.channel.clone());
     let request = v1::SnapshotRevocationsRequest { tenant: TENANT.to_owned() };
-    let mut parts = client.snapshot_revocations(request).await.expect("an answer").into_inner();
+    let mut parts = client.snapshot_revocations(request).await.expect("a response").into_inner();
     let mut received = Vec::new();
     let mut complete = None;
     while let Some(part) = parts.message().await.expect("no error") {
-        assert!(complete.is_none(), "the last part is the last");
+        assert!(complete.is_none(), "only the last part has `complete_at`");
         received.extend(part.events.iter().map(position));
         complete = part.complete_at;
     }
     assert_eq!(received, revoked);
-    let mut watcher = try_watch(&rig, complete).await.expect("known");
+
+    // A watch from the snapshot's position begins with the next revocation.
+    let mut watcher = try_watch(&rig, complete).await.expect("a valid position");
     let next = revoke_subject(&rig, "later", 200).await;
     assert_eq!(position(&watcher.event().await), next);
     rig.stop().await;
@@ -212,7 +238,7 @@ async fn a_server_that_stops_notifies_its_watchers() {
     let mut watcher = try_watch(&rig, None).await.expect("watching");
     rig.request_stop();
     let ended = timeout(TEST_TIMEOUT, watcher.responses.message()).await.expect("in time");
-    let failure = Failure::from(&ended.expect_err("the reason"));
+    let failure = Failure::from(&ended.expect_err("the stream ends with an error"));
     assert_eq!(failure.reason, "SHUTTING_DOWN");
     drop(watcher);
     rig.stop().await;
@@ -233,7 +259,7 @@ async fn revoke_many(rig: &Rig, count: usize) -> Vec<u64> {
             ..v1::RevokeWhereRequest::default()
         };
         let response =
-            rig.revocations().revoke_where(with_deadline(revocation)).await.expect("an answer");
+            rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
         response.into_inner().position
     });
     let mut positions: Vec<u64> = stream::iter(revocations).buffer_unordered(256).collect().await;
@@ -251,14 +277,17 @@ async fn metric(rig: &Rig, name: &str) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     let rig = Rig::start().await;
-    // A separate connection, so that its unread messages delay no other stream.
+    // The idle watcher gets its own connection, so that its unread messages delay no other stream.
     let channel = rig.connect().await;
     let mut idle = try_watch_over(channel, TENANT, None).await.expect("watching");
     let cursor = idle.started.clone();
     let mut eager = try_watch(&rig, None).await.expect("watching");
+
     // Far more events than the buffers between the node and the idle watcher can hold.
     const REVOCATIONS: usize = 6_000;
-    // The eager watcher reads concurrently. Otherwise a slow machine would disconnect it too.
+
+    // The eager watcher reads while the revocations are written. If it read afterwards, the node
+    // would disconnect it too on a slow machine.
     let read_all = async {
         let mut positions = Vec::new();
         for _ in 0..REVOCATIONS {
@@ -267,13 +296,15 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
         positions
     };
     let (revoked, read) = tokio::join!(revoke_many(&rig, REVOCATIONS), read_all);
-    assert_eq!(read, revoked, "others are not held up");
+    assert_eq!(read, revoked, "the idle watcher doesn't block the eager one");
+
     let deadline = Instant::now() + 2 * TEST_TIMEOUT;
     while metric(&rig, "jeton_watchers_cut_off_total").await == 0 {
-        assert!(Instant::now() < deadline, "it was never cut off");
+        assert!(Instant::now() < deadline, "the idle watcher was never disconnected");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(metric(&rig, "jeton_watchers").await, 1);
+
     // The idle watcher receives the buffered events in order and without gaps, and then the error.
     let mut received = Vec::new();
     let mut last = cursor;
@@ -282,14 +313,15 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
             Ok(Some(message)) => match message.response {
                 Some(Response::Event(event)) => {
                     received.push(position(&event));
-                    last = event.at.expect("a place");
+                    last = event.at.expect("a position");
                 }
                 other => panic!("not an event: {other:?}"),
             },
-            Ok(None) => panic!("it ended without a word"),
+            Ok(None) => panic!("the stream ended without an error status"),
             Err(status) => break Failure::from(&status),
         }
     };
+
     assert_eq!(cut_off.reason, "SLOW_CONSUMER");
     assert!(
         !received.is_empty() && received.len() < revoked.len(),
@@ -298,8 +330,9 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
         revoked.len()
     );
     assert_eq!(received[..], revoked[..received.len()]);
+
     // Resuming from the last received position yields the remaining events.
-    let mut resumed = try_watch(&rig, Some(last)).await.expect("known");
+    let mut resumed = try_watch(&rig, Some(last)).await.expect("a valid position");
     for want in &revoked[received.len()..] {
         assert_eq!(position(&resumed.event().await), *want);
     }
@@ -319,19 +352,23 @@ async fn one_feed_read_serves_a_thousand_watchers() {
         }
     }
     assert_eq!(metric(&rig, "jeton_watchers").await, WATCHERS as u64);
+
     let before = metric(&rig, "jeton_feed_reads_total").await;
     let event_position = |event: v1::RevocationEvent| position(&event);
     let want = revoke_subject(&rig, "alice", 20).await;
     for watcher in &mut watchers {
         assert_eq!(event_position(watcher.event().await), want);
     }
+
     // One feed read serves all watchers. A race with the revocation can add a second read.
     let feed_reads = metric(&rig, "jeton_feed_reads_total").await - before;
-    assert!((1..=2).contains(&feed_reads), "{feed_reads} looks at the rows");
+    assert!((1..=2).contains(&feed_reads), "{feed_reads} feed reads");
+
+    // The node forgets watchers that have disconnected.
     drop(watchers);
     let deadline = Instant::now() + TEST_TIMEOUT;
     while metric(&rig, "jeton_watchers").await > 0 {
-        assert!(Instant::now() < deadline, "watchers that have gone are still there");
+        assert!(Instant::now() < deadline, "disconnected watchers are still counted");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     rig.stop().await;

@@ -28,8 +28,9 @@ impl HttpResponse {
     }
 
     pub fn parse(bytes: &[u8]) -> Self {
-        let text = String::from_utf8(bytes.to_vec()).expect("answers are text");
+        let text = String::from_utf8(bytes.to_vec()).expect("the response is UTF-8");
         let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
+
         let mut lines = head.lines();
         let status = lines.next().and_then(|line| line.split(' ').nth(1)).expect("a status line");
         let headers = lines
@@ -51,11 +52,12 @@ async fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
         let mut stream = TcpStream::connect(addr).await.expect("a connection");
         // The server may respond and close the connection before it has read the whole request.
         let _ = stream.write_all(bytes).await;
+
         let mut response = Vec::new();
         let _ = stream.read_to_end(&mut response).await;
         response
     };
-    timeout(TEST_TIMEOUT, exchange).await.expect("an answer in time")
+    timeout(TEST_TIMEOUT, exchange).await.expect("a response in time")
 }
 
 /// Sends a request on a new connection, and returns the response.

@@ -35,6 +35,8 @@ async fn send_request(rig: &Rig, line: &str, host: &str, headers: &str) -> HttpR
 async fn cross_origin_and_dns_rebinding_requests_are_refused() {
     let rig = start().await;
     let node_host = "127.0.0.1:7401";
+
+    // In a DNS rebinding attack, the name of a foreign web page resolves to the node's address.
     let rebound_host = "pages.example:7401";
     for (line, host, headers) in [
         (WHO_AM_I, rebound_host, "Origin: http://pages.example:7401"),
@@ -58,6 +60,8 @@ async fn cross_origin_and_dns_rebinding_requests_are_refused() {
         let is_refused = response.status == 403 && response.body.contains("web_origins");
         assert!(is_refused, "{line} {host} {headers}: {response:?}");
     }
+
+    // gRPC reports the refusal as status 7, `PERMISSION_DENIED`.
     let grpc = "Origin: http://pages.example:7401\r\nContent-Type: application/grpc";
     let response =
         send_request(&rig, "POST /jeton.admin.v1.AccessService/WhoAmI", rebound_host, grpc).await;
@@ -69,18 +73,23 @@ async fn cross_origin_and_dns_rebinding_requests_are_refused() {
 async fn programs_proxies_and_the_console_are_served() {
     let rig = start().await;
     for (line, host, headers) in [
+        // Programs other than browsers may use any host name.
         (WHO_AM_I, "any.example", "User-Agent: curl/8"),
         (WHO_AM_I, "any.example", "Sec-Fetch-Mode: cors\r\nAccept-Language: *\r\nUser-Agent: node"),
         ("GET /metrics", "any.example", "User-Agent: Mozilla/5.0 PowerShell/7.5"),
+        // Same-origin requests to localhost, an IP address or the advertised name.
         (WHO_AM_I, "localhost:8080", "Origin: http://localhost:8080"),
         (WHO_AM_I, "10.0.0.7:7401", "Origin: http://10.0.0.7:7401"),
         (WHO_AM_I, "[::1]:7401", "Origin: http://[::1]:7401"),
         (WHO_AM_I, "jeton-0.example:7401", "Origin: http://jeton-0.example:7401"),
+        // A reverse proxy has rewritten the `Host` header.
         (WHO_AM_I, "upstream", "Origin: http://localhost:8080\r\nSec-Fetch-Site: same-origin"),
         (WHO_AM_I, "upstream", "Origin: https://console.example"),
+        // A browser opens the console.
         ("GET /console", "console.example", CHROME_HEADERS),
         ("GET /console", "jeton-0.example:7401", CHROME_HEADERS),
         ("GET /console", "localhost:7401", "Referer: https://wiki.example/"),
+        // Public endpoints accept any origin.
         ("GET /t/acme/jwks.json", "any.example", "Origin: https://pages.example"),
         ("OPTIONS /oauth2/revoke", "any.example", "Origin: https://pages.example"),
         ("OPTIONS /t/acme/oauth2/revoke", "any.example", "Origin: https://pages.example"),
@@ -95,6 +104,8 @@ async fn programs_proxies_and_the_console_are_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn http_body_is_never_executed_as_redis_commands() {
     let rig = start().await;
+
+    // The body holds the Redis commands `AUTH acme x` and `SET k v`.
     let body = "*3\r\n$4\r\nAUTH\r\n$4\r\nacme\r\n$1\r\nx\r\n\
                 *3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
     for method in ["POST", "*", "*0", "*-1", "*1"] {
@@ -103,12 +114,15 @@ async fn http_body_is_never_executed_as_redis_commands() {
         let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
         let request = format!("{method} / HTTP/1.1\r\n{head}\r\n\r\n{body}");
         stream.write_all(request.as_bytes()).await.expect("sent");
+
         let mut response = Vec::new();
         assert!(
             timeout(TEST_TIMEOUT, stream.read_to_end(&mut response)).await.is_ok(),
-            "it is closed"
+            "the node closes the connection"
         );
     }
+
+    // None of the requests has set the key.
     let mut redis = Redis::connect(&rig).await;
     assert_eq!(redis.execute(&["AUTH", "acme", "x"]).await, "OK");
     assert_eq!(redis.execute(&["GET", "k"]).await, "nil");

@@ -1,9 +1,9 @@
 //! An in-memory disk that tracks synced and unsynced content separately.
 //!
-//! It fails as badly as a real disk may. A crash keeps any part of the unsynced changes, sector by
-//! sector, file names included. A failed sync drops what it could not write, so a later successful
-//! sync proves nothing. Two guarantees remain: a rename is atomic, and a sector contains one of the
-//! contents written to it.
+//! It simulates the worst behaviour that a real disk may have. After a crash, any subset of the
+//! unsynced sectors and directory changes may survive. A failed fsync drops the pending writes, so
+//! they stay non-durable even if a later fsync succeeds. Two guarantees remain: a rename is atomic,
+//! and so is the write of a single sector.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -39,9 +39,11 @@ struct State {
     /// Incremented at each crash. Handles and locks from earlier epochs are invalid.
     epoch: u64,
     inodes: Vec<Inode>,
+    /// All paths as the running process sees them, including unsynced changes.
     names: BTreeMap<PathBuf, Node>,
+    /// The paths that are durable.
     names_synced: BTreeMap<PathBuf, Node>,
-    /// Changes to names that no `sync_dir` has covered yet, in order.
+    /// Directory changes (creations, renames, removals) that are not durable yet, oldest first.
     names_pending: Vec<NameChange>,
     locks: BTreeSet<PathBuf>,
     syncs: u64,
@@ -49,6 +51,7 @@ struct State {
     syncs_left: Option<u64>,
     bytes_max: Option<u64>,
     copies_on_write: bool,
+    /// Number of mutating calls left before the disk stops; `None` if it never stops.
     calls_left: Option<u64>,
     stopped: bool,
 }
@@ -56,6 +59,7 @@ struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Node {
     Dir,
+    /// A file, with its index in `State::inodes`.
     File(usize),
 }
 
@@ -68,8 +72,11 @@ struct NameChange {
 
 #[derive(Debug, Default)]
 struct Inode {
+    /// The bytes that reads return, including unsynced changes.
     content: Vec<u8>,
+    /// The bytes that are durable.
     synced: Vec<u8>,
+    /// The changes since the last fsync, oldest first.
     pending: Vec<Change>,
 }
 
@@ -99,8 +106,8 @@ impl MemDisk {
         Self::default()
     }
 
-    /// Stops and restarts the machine. Earlier handles and locks then return only errors. Injected
-    /// faults end, but the size limit stays.
+    /// Simulates a crash and a restart. File handles and locks from before the crash become
+    /// invalid. Injected faults are cleared, but the size limit stays.
     pub fn crash(&self, loss: Loss) {
         let state = &mut *self.state.lock();
         match loss {
@@ -111,6 +118,7 @@ impl MemDisk {
                 state.lose_unsynced(|| random.flip_coin());
             }
         }
+
         state.epoch += 1;
         state.locks.clear();
         state.syncs_left = None;
@@ -124,7 +132,8 @@ impl MemDisk {
         self.state.lock().calls_left = Some(calls);
     }
 
-    /// Whether [`MemDisk::stop_after`] has taken effect.
+    /// Returns whether the disk fails all mutating calls because the count of
+    /// [`MemDisk::stop_after`] has run out.
     #[must_use]
     pub fn stopped(&self) -> bool {
         self.state.lock().stopped
@@ -215,6 +224,7 @@ impl Disk for MemDisk {
         if is_root(dir) {
             return Ok(());
         }
+
         self.create_dir_all(parent(dir))?;
         if !self.exists(dir)? {
             self.state.lock().update_names(vec![(dir.to_owned(), Some(Node::Dir))])?;
@@ -245,6 +255,7 @@ impl Disk for MemDisk {
         if state.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
+
         let inode = state.inodes.len();
         state.inodes.push(Inode::default());
         state.update_names(vec![(path.to_owned(), Some(Node::File(inode)))])?;
@@ -256,6 +267,7 @@ impl Disk for MemDisk {
         if from.parent() != to.parent() {
             return Err(io::Error::other("renames stay within one directory"));
         }
+
         let inode = state.file(from).ok_or(io::ErrorKind::NotFound)?;
         state.update_names(vec![(from.to_owned(), None), (to.to_owned(), Some(Node::File(inode)))])
     }
@@ -270,6 +282,7 @@ impl Disk for MemDisk {
         let mut state = self.state.lock();
         state.check_dir(dir)?;
         let children: Vec<_> = state.names.keys().filter(|p| p.starts_with(dir)).cloned().collect();
+        // The reverse order removes children before their parents.
         children.into_iter().rev().try_for_each(|path| state.update_names(vec![(path, None)]))
     }
 
@@ -279,6 +292,7 @@ impl Disk for MemDisk {
         if !state.count_call()? {
             return Err(stopped_error());
         }
+
         let pending = std::mem::take(&mut state.names_pending);
         let (synced, unsynced): (Vec<_>, _) =
             pending.into_iter().partition(|change| change.dir == dir);
@@ -298,6 +312,7 @@ impl Disk for MemDisk {
         if !state.locks.insert(path.to_owned()) {
             return Ok(None);
         }
+
         let path = path.to_owned();
         let epoch = state.epoch;
         let guard = MemLock { state: Arc::clone(&self.state), path, epoch };
@@ -323,6 +338,8 @@ impl State {
                 apply_names(&mut self.names_synced, &change);
             }
         }
+
+        // Each sector of an unsynced write survives or is lost independently.
         for inode in &mut self.inodes {
             for change in std::mem::take(&mut inode.pending) {
                 match change {
@@ -339,6 +356,8 @@ impl State {
             }
             inode.content.clone_from(&inode.synced);
         }
+
+        // A path is lost if one of its parent directories was lost.
         let names = &self.names_synced;
         let reachable = |path: &Path| {
             path.ancestors().skip(1).all(|dir| is_root(dir) || names.get(dir) == Some(&Node::Dir))
@@ -356,8 +375,9 @@ impl State {
         }
     }
 
-    /// Counts a mutating call, and fails if the disk has already stopped. Returns `false` if this
-    /// call stops the disk: it must then take effect and fail.
+    /// Counts a mutating call for [`MemDisk::stop_after`]. Returns `true` if the call may succeed.
+    /// Returns `false` if the disk stops during this call: the caller must then return an error,
+    /// and may apply its change first. Fails if the disk had already stopped.
     fn count_call(&mut self) -> io::Result<bool> {
         if self.stopped {
             return Err(stopped_error());
@@ -397,6 +417,7 @@ impl State {
 }
 
 impl MemFile {
+    /// Locks the disk's state. Fails if this handle was opened before the latest crash.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock();
         if state.epoch != self.epoch {
@@ -405,11 +426,12 @@ impl MemFile {
         Ok(state)
     }
 
-    fn apply_change(&self, apply_change: Change) -> io::Result<()> {
+    fn apply_change(&self, change: Change) -> io::Result<()> {
         let state = &mut *self.state()?;
         let succeeds = state.count_call()?;
+
         let len = state.inodes[self.inode].content.len();
-        let added_bytes = match &apply_change {
+        let added_bytes = match &change {
             Change::Write { bytes, .. } if state.copies_on_write => bytes.len(),
             Change::Write { at, bytes } => (at + bytes.len()).saturating_sub(len),
             Change::SetLen(new) => new.saturating_sub(len),
@@ -420,9 +442,10 @@ impl MemFile {
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let inode = &mut state.inodes[self.inode];
-        apply(&mut inode.content, &apply_change);
-        inode.pending.push(apply_change);
+        apply(&mut inode.content, &change);
+        inode.pending.push(change);
         if succeeds { Ok(()) } else { Err(stopped_error()) }
     }
 }
@@ -448,8 +471,10 @@ impl DiskFile for MemFile {
         if !state.count_call()? {
             return Err(stopped_error());
         }
+
         state.syncs += 1;
         let inode = &mut state.inodes[self.inode];
+        // Take the pending writes first, so that a failed fsync drops them.
         let pending = std::mem::take(&mut inode.pending);
         if state.syncs_left == Some(0) {
             return Err(io::Error::other("the disk failed to sync"));
@@ -505,6 +530,7 @@ fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> 
         if rest == 0 {
             return None;
         }
+
         let start = offset + done;
         let piece = rest.min(SECTOR_BYTES - start % SECTOR_BYTES);
         done += piece;
@@ -524,7 +550,7 @@ fn is_root(dir: &Path) -> bool {
     dir.parent().is_none()
 }
 
-/// SplitMix64: good enough to choose what a crash keeps.
+/// A SplitMix64 random generator, which chooses the unsynced changes that survive a crash.
 struct Random(u64);
 
 impl Random {

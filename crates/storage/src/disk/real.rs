@@ -1,7 +1,7 @@
 //! The operating system's file system. This is the only module in Jeton that uses `std::fs`.
 //!
-//! Files contain keys, names and payloads of tenants. So only their owner may read them, whatever
-//! the umask allows.
+//! The files contain the tenants' keys, names and payloads. They are therefore created readable
+//! only by their owner, whatever the umask allows.
 
 use std::fs::{File, OpenOptions, Permissions, TryLockError};
 use std::io;
@@ -24,7 +24,7 @@ static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 /// Retry interval for opening a file while file descriptors are exhausted.
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A discarded file is truncated in steps of this size, with a delay after each step.
+/// [`Disk::discard`] truncates a large file in steps of this size, and sleeps after each step.
 const TRUNCATE_STEP_BYTES: u64 = 4 << 20;
 const TRUNCATE_STEP_DELAY: Duration = Duration::from_millis(2);
 
@@ -79,11 +79,13 @@ fn free_in_steps(file: &File, dir: &Path) -> io::Result<()> {
     if metadata.len() <= TRUNCATE_STEP_BYTES || metadata.nlink() > 0 || file.try_lock().is_err() {
         return Ok(());
     }
+
     // Make the unlink durable first, or a power loss could bring back a half-truncated file.
     RealDisk.sync_dir(dir)?;
+
     for pieces in (0..metadata.len().div_ceil(TRUNCATE_STEP_BYTES)).rev() {
         if file.set_len(pieces * TRUNCATE_STEP_BYTES).and_then(|()| file.sync_data()).is_err() {
-            // Closing the file frees the rest.
+            // Ignore the error: the file system frees the remaining blocks when the file is closed.
             break;
         }
         std::thread::sleep(TRUNCATE_STEP_DELAY);
@@ -91,19 +93,20 @@ fn free_in_steps(file: &File, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-#[allow(clippy::disallowed_methods, reason = "this is the seam that the others go through")]
+#[allow(clippy::disallowed_methods, reason = "all other code reaches `std::fs` through here")]
 impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let Some(parent) = dir.parent() else { return Ok(()) };
         if dir.is_dir() {
-            // The process that created it may have ended before it was durable. If the parent can't
-            // be read, it can't be synced either; then this process could not have created a
-            // directory in it.
+            // Fsync the parent, because the process that created `dir` may have crashed before
+            // doing so. Ignore a parent that we may not read: it can't be fsynced, and this process
+            // could not have created a directory in it.
             return match self.sync_dir(parent) {
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
                 other => other,
             };
         }
+
         self.create_dir_all(parent)?;
         match std::fs::create_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
@@ -160,6 +163,7 @@ impl Disk for RealDisk {
     }
 
     fn discard(&self, path: &Path) -> io::Result<()> {
+        // An open handle keeps the unlink from freeing all blocks at once.
         let file = OpenOptions::new().write(true).open(path);
         self.remove(path)?;
         match (file, path.parent()) {
@@ -179,7 +183,7 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let stats = rustix::fs::statvfs(dir)?;
-        // Some file systems report no sizes.
+        // Some file systems report a size of zero. Treat their free space as unlimited.
         let reports_size = stats.f_blocks > 0;
         Ok(if reports_size { stats.f_bavail.saturating_mul(stats.f_frsize) } else { u64::MAX })
     }
@@ -188,6 +192,7 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(PRIVATE_FILE_MODE);
         let file = open_with_retry(|| options.open(path))?;
+
         match file.try_lock() {
             Ok(()) => Ok(Some(Lock { _guard: Box::new(file) })),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -211,7 +216,8 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // fdatasync: it includes the length, and omits the timestamps, which nothing reads.
+        // fdatasync makes the content and the length durable. It skips the timestamps, which Jeton
+        // never reads.
         self.0.sync_data()
     }
 
@@ -230,6 +236,7 @@ impl DiskFile for RealFile {
             let piece = (len - offset).min(ZEROS.len() as u64);
             self.0.write_all_at(&ZEROS[..piece as usize], offset)?;
             offset += piece;
+
             if offset - synced >= super::UNSYNCED_BYTES_MAX {
                 self.sync()?;
                 synced = offset;

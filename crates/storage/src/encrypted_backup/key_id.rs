@@ -4,7 +4,8 @@
 //!   "key:" ‖ id 4 ‖ random 24
 //! ```
 //!
-//! Passphrases get no id. People may choose them, and a table of ids would speed up guessing.
+//! Backups that are encrypted with a passphrase get no id. A passphrase that a person chose may be
+//! weak, and an attacker could look its id up in a precomputed table.
 
 use std::{fmt, io};
 
@@ -13,7 +14,8 @@ use jeton_core::text::hex;
 use super::{BOUND_BYTES, Passphrase, cipher_error, starts_sealed};
 
 const SALT_PREFIX: &[u8] = b"key:";
-/// The scrypt cost, chosen so that brute-forcing a key from its id is as slow as from a file.
+/// The scrypt cost of deriving an id. It makes testing a guessed key against the id as slow as
+/// testing it against an encrypted file.
 const SCRYPT_COST: u8 = 14;
 
 /// Identifies a key without revealing it.
@@ -39,7 +41,7 @@ impl KeyId {
         salt.strip_prefix(SALT_PREFIX)?.first_chunk().copied().map(Self)
     }
 
-    /// Puts the id into a random salt.
+    /// Returns the random `salt` with its first bytes replaced by `key:` and this id.
     #[must_use]
     pub fn into_salt(self, mut salt: [u8; 32]) -> [u8; 32] {
         let prefix = [SALT_PREFIX, &self.0].concat();

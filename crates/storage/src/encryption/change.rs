@@ -1,5 +1,6 @@
-//! Tracks a key change, and completes it once the last outdated file is gone. The parent module
-//! describes crash recovery.
+//! Tracks a change of a directory's encryption: turning it on, rotating its key, or turning it off.
+//! The change is complete once no *outdated* file, which uses the previous encryption, is left. The
+//! parent module describes crash recovery.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -30,8 +31,9 @@ impl fmt::Debug for KeyChange {
 }
 
 impl KeyChange {
-    /// Starts tracking, and counts the outdated files. `keys_are_final` means that `KEYS` already
-    /// has the content that a completed change would write.
+    /// Starts tracking a change, and counts the files that don't use the current encryption.
+    /// `keys_are_final` means that `KEYS` needs no further update: it holds a single data key, and
+    /// marks the directory as fully encrypted.
     pub(super) fn begin(
         dir: Arc<DataDir>,
         operator: OperatorKeys,
@@ -59,14 +61,15 @@ impl KeyChange {
         self.outdated.load(Ordering::Acquire)
     }
 
-    /// Returns whether the change is complete: no file needs an earlier key or, if encryption is
-    /// off, any key.
+    /// Returns whether the change is complete. With encryption on, all files then use the current
+    /// key. With encryption off, all files are plaintext.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.is_complete.load(Ordering::Acquire)
     }
 
-    /// Recounts the outdated files. If none are left, removes the obsolete keys and returns `true`.
+    /// Completes the change if all files use the current encryption, by removing the data keys that
+    /// are no longer needed. Returns whether the change is complete.
     ///
     /// # Errors
     /// [`EncryptionError`]. A later call tries again.
@@ -77,15 +80,20 @@ impl KeyChange {
         if self.count_outdated()? > 0 {
             return Ok(false);
         }
-        // Fsync the directories, or a power loss could bring back removed files without their key.
+
+        // Make the removal of the old files durable before their key is deleted. Otherwise a power
+        // loss could bring back files that can't be decrypted.
         for subdir in data_subdirs(&self.dir)? {
             self.dir.disk().sync_dir(&subdir).map_err(io_error("sync", &subdir))?;
         }
+
         if let Some(operator) = &self.operator.current {
+            // Keep only the newest data key, and mark the directory as fully encrypted.
             let file = KeysFile { keys: self.keyring.keys[..1].to_vec(), has_proof: true };
             file.write(&self.dir, operator, self.operator.cost, self.keyring.random.draw())?;
             self.keyring.refuse_plaintext();
         } else {
+            // Encryption was turned off, so `KEYS` is no longer needed.
             self.dir.set_encrypted(false)?;
             let path = self.dir.path().join(KEYS);
             let disk = self.dir.disk();
@@ -93,6 +101,7 @@ impl KeyChange {
             disk.remove(&path).map_err(io_error("remove", &path))?;
             disk.sync_dir(self.dir.path()).map_err(io_error("sync", self.dir.path()))?;
         }
+
         self.is_complete.store(true, Ordering::Release);
         Ok(true)
     }
@@ -107,12 +116,13 @@ impl KeyChange {
         Ok(outdated)
     }
 
-    /// Returns whether the history of logins, which rotates its own key, has yet to finish doing
-    /// so.
+    /// Returns whether the history of logins still uses the previous encryption. The history has
+    /// its own key, and re-encrypts itself.
     fn history_is_outdated(&self) -> Result<bool, EncryptionError> {
         let disk = self.dir.disk().as_ref();
         let logins = self.dir.path().join(LOGINS);
-        // The order matters: the marker file is created before the new key is written.
+        // Check the key file first. The history creates its marker file before it writes the new
+        // key, so the other order could miss a rotation that starts between the two checks.
         let check = || -> io::Result<bool> {
             Ok(is_outdated(disk, &logins.join(LOGINS_KEY), &self.keyring)?
                 || disk.exists(&logins.join(LOGINS_REKEYING))?)

@@ -14,8 +14,8 @@
 //! The write-ahead log must never rewrite synced data. It takes the underlying disk and the keys
 //! from [`EncryptedDisk`], and encrypts each record separately.
 //!
-//! Plaintext files remain readable until the keyring refuses them. They can't be written while
-//! encryption is on.
+//! Existing plaintext files remain readable until the directory is fully encrypted, unless
+//! encryption is required. They can't be written while encryption is on.
 
 use std::any::Any;
 use std::path::Path;
@@ -69,7 +69,8 @@ impl EncryptedDisk {
         &self.keyring
     }
 
-    /// Returns the progress of the directory's key change, or `None` if the disk is for copies.
+    /// Returns the progress of migrating the directory to the configured encryption. Returns `None`
+    /// if this disk migrates nothing, like one from [`open_copies`](super::open_copies).
     #[must_use]
     pub fn change(&self) -> Option<&KeyChange> {
         self.change.as_ref()
@@ -173,7 +174,7 @@ struct EncryptedFile {
     encoding: RwLock<Encoding>,
 }
 
-/// How the bytes of a file are stored.
+/// Describes whether a file's content is encrypted.
 #[derive(Debug)]
 enum Encoding {
     /// Nothing has been written yet.
@@ -184,25 +185,32 @@ enum Encoding {
 }
 
 impl Encoding {
+    /// Determines a file's encoding from its header.
     fn detect(file: &dyn DiskFile, keyring: &Keyring) -> io::Result<Self> {
         let end = file.len()?;
         if end == 0 {
             return Ok(Self::Empty);
         }
+
         let mut header = [0; FILE_HEADER_BYTES];
         if end >= FILE_HEADER_BYTES as u64 {
             file.read_exact_at(&mut header, 0)?;
         }
-        // Treat an unknown or corrupt header as plaintext, which the file's reader validates.
+
+        // Treat a file with an unknown or corrupt header as plaintext. The code that parses the
+        // file then detects any corruption.
         let id = parse_file_id(&header).filter(|_| header.starts_with(&MAGIC));
         let Some(id) = id else { return Ok(Self::Plaintext) };
         if header[8..12] != VERSION.to_le_bytes() {
-            let message = "a newer release has encrypted it in another way";
+            let message = "a newer release has encrypted the file in an unknown format";
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
+
+        // Compute the length of the plaintext from the length of the file.
         let body = end - FILE_HEADER_BYTES as u64;
         let sealed = SEALED_CHUNK_BYTES as u64;
-        // Reading the rest of a chunk that was cut off must fail, however short it is.
+        // A truncated last chunk may be shorter than its nonce and tag. Count it as at least one
+        // byte, so that reading it fails instead of looking like the end of the file.
         let rest = match body % sealed {
             0 => 0,
             rest => rest.saturating_sub(SEAL_BYTES as u64).max(1),
@@ -246,6 +254,7 @@ impl Chunks {
         let end = chunk_offset(end_chunk).min(self.end);
         let mut sealed = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
         file.read_exact_at(&mut sealed, start)?;
+
         let mut content = Vec::with_capacity((to - first * chunk_bytes) as usize);
         for (index, chunk) in (first..).zip(sealed.chunks_mut(SEALED_CHUNK_BYTES)) {
             let opened = self.cipher.open(&index.to_be_bytes(), chunk).ok_or_else(|| {
@@ -257,11 +266,14 @@ impl Chunks {
             })?;
             content.extend_from_slice(&chunk[opened]);
         }
+
+        // Trim the decrypted chunks to the requested range.
         content.drain(..(from - first * chunk_bytes) as usize);
         content.truncate((to - from) as usize);
         Ok(content)
     }
 
+    /// Appends `bytes`. A trailing partial chunk is encrypted again together with the new bytes.
     fn append(&mut self, file: &dyn DiskFile, bytes: &[u8]) -> io::Result<()> {
         let full_chunks = self.len / CHUNK_BYTES as u64;
         let full_bytes = full_chunks * CHUNK_BYTES as u64;
@@ -271,9 +283,11 @@ impl Chunks {
             None => self.read(file, full_bytes, self.len)?,
         };
         content.extend_from_slice(bytes);
+
         let chunks = content.len().div_ceil(CHUNK_BYTES);
         let mut sealed = Vec::with_capacity(FILE_HEADER_BYTES + chunks * SEALED_CHUNK_BYTES);
         let mut start = chunk_offset(full_chunks);
+        // The first append also writes the header.
         if self.len == 0 {
             sealed.extend_from_slice(&encode_header(&self.id));
             start = 0;
@@ -282,8 +296,10 @@ impl Chunks {
             self.cipher.seal(&index.to_be_bytes(), chunk, &mut sealed);
         }
         file.write_at(&sealed, start)?;
+
         self.len += bytes.len() as u64;
         self.end = start + sealed.len() as u64;
+        // Cache the new partial chunk for the next append.
         content.drain(..content.len() - content.len() % CHUNK_BYTES);
         self.partial_chunk = Some(content);
         Ok(())
@@ -313,6 +329,7 @@ impl DiskFile for EncryptedFile {
                 return self.inner.read_at(buffer, offset);
             }
         };
+
         let to = chunks.len.min(offset.saturating_add(buffer.len() as u64));
         if offset >= to {
             return Ok(0);
@@ -327,6 +344,8 @@ impl DiskFile for EncryptedFile {
         if bytes.is_empty() {
             return Ok(());
         }
+
+        // The first write decides whether the file is encrypted.
         let mut encoding = self.encoding.write();
         if let Encoding::Empty = *encoding {
             *encoding = match self.keyring.new_file() {
@@ -336,13 +355,15 @@ impl DiskFile for EncryptedFile {
                 None => Encoding::Plaintext,
             };
         }
+
         match &mut *encoding {
             Encoding::Encrypted(chunks) if chunks.len == offset => {
                 chunks.append(self.inner.as_ref(), bytes)
             }
-            Encoding::Encrypted(_) => Err(unsupported("an encrypted file only grows at its end")),
+            Encoding::Encrypted(_) => Err(unsupported("an encrypted file supports only appends")),
+            // The file is plaintext, but encryption is on.
             _ if self.keyring.is_outdated(None) => {
-                Err(unsupported("the file was begun before its directory was encrypted"))
+                Err(unsupported("the file was created before its directory was encrypted"))
             }
             _ => self.inner.write_at(bytes, offset),
         }
@@ -374,6 +395,6 @@ impl DiskFile for EncryptedFile {
     }
 
     fn preallocate(&self, _: u64) -> io::Result<()> {
-        Err(unsupported("only the log does that, on the disk below"))
+        Err(unsupported("an encrypted file can't be preallocated"))
     }
 }

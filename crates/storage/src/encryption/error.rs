@@ -10,7 +10,7 @@ use crate::encrypted_backup::SealedError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EncryptionError {
-    /// The directory is encrypted, and there is no key.
+    /// The directory is encrypted, but the operator has configured no key.
     #[error(
         "{} is encrypted, and no key was given: name its key in encryption_keys, for example \
          \"file:/etc/jeton/disk.key\"",
@@ -40,7 +40,7 @@ pub enum EncryptionError {
         /// The file with the data keys.
         file: PathBuf,
     },
-    /// The data keys can't be read.
+    /// The file with the data keys is corrupt, or was written by a newer release.
     #[error(
         "{} can't be read, and nothing in this directory without it: put back a copy of this very \
          file, or replace this node by a new one with an empty directory",
@@ -52,7 +52,8 @@ pub enum EncryptionError {
         /// The decryption error.
         source: SealedError,
     },
-    /// A file is in plaintext, although `KEYS` proves that all files were encrypted.
+    /// A file is in plaintext, although `KEYS` records that the directory was fully encrypted. The
+    /// file may be forged.
     #[error(
         "{} is not encrypted, although all files of its directory were: it was put there without \
          the key, and may be forged. Replace this node by a new one with an empty directory",
@@ -72,7 +73,7 @@ pub enum EncryptionError {
         /// The first plaintext file that was found.
         file: PathBuf,
     },
-    /// The stamp can't be written.
+    /// The directory's `STAMP` file can't be updated with the new format.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// An operation on the disk failed.

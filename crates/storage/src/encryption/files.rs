@@ -33,8 +33,11 @@ pub fn find_plaintext_file(dir: &DataDir) -> Result<Option<PathBuf>, EncryptionE
         for name in disk.list(&subdir).map_err(io_error("list", &subdir))? {
             let path = subdir.join(&name);
             let head = || read_header(disk, &path).map_err(io_error("read", &path));
+            // Skip names with an extension, such as those of temporary files.
             let is_plaintext = match name.split_once('-').filter(|_| !name.contains('.')) {
+                // Early releases stored rows in a `rows-` directory, always unencrypted.
                 Some(("rows", _)) => true,
+                // A plaintext segment has no file id in its header, and a valid checksum.
                 Some(("log", _)) => head()?.is_some_and(|head| {
                     let mut plaintext_header = head;
                     finish_header(&mut plaintext_header, None);
@@ -50,6 +53,8 @@ pub fn find_plaintext_file(dir: &DataDir) -> Result<Option<PathBuf>, EncryptionE
             }
         }
     }
+
+    // An unencrypted audit key is stored as ASCII text.
     let audit = dir.path().join(AUDIT);
     let head = read_header(disk, &audit).map_err(io_error("read", &audit))?;
     Ok(head.is_some_and(|head| head.is_ascii()).then_some(audit))
@@ -73,11 +78,14 @@ pub(crate) fn outdated_files(
     Ok(outdated)
 }
 
+/// Returns whether the file at `path` is encrypted differently from new files.
 pub(super) fn is_outdated(raw_disk: &dyn Disk, path: &Path, keyring: &Keyring) -> io::Result<bool> {
-    // Early releases stored rows in a directory, which the state migrates when it opens.
+    // Early releases stored rows in an unencrypted `rows-` directory, which has no header to read.
+    // The state migrates that directory when it opens.
     if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"rows-")) {
         return Ok(keyring.encrypts);
     }
+
     // A file shorter than a header has no id, and counts as plaintext.
     Ok(read_header(raw_disk, path)?
         .is_some_and(|head| keyring.is_outdated(parse_file_id(&head).as_ref())))

@@ -1,7 +1,8 @@
 //! The keys of encrypted files, and how a file's bytes are encrypted.
 //!
-//! A directory has one data key, or more while its operator's key is being replaced. No data key
-//! encrypts anything itself: HKDF-SHA256 derives one key for each file from it and a random salt.
+//! A directory has one data key, or several during a rotation of the operator's key. Data keys are
+//! never used for encryption directly: HKDF-SHA256 derives each file's key from a data key and a
+//! random salt.
 //!
 //! Each chunk of a file is encrypted with AES-256-GCM: `nonce 12 ‖ ciphertext ‖ tag 16`. A nonce
 //! consists of a counter and 8 random bytes that are drawn whenever the file is opened. So no nonce
@@ -40,7 +41,7 @@ pub(crate) fn finish_header(header: &mut [u8; FILE_HEADER_BYTES], id: Option<&Fi
     header[FILE_HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Derives bytes from a secret.
+/// Derives `N` bytes from `secret` with HKDF-SHA256. `purpose` and `context` form HKDF's `info`.
 fn derive<const N: usize>(secret: &[u8; 32], purpose: &[u8], context: &[u8]) -> [u8; N] {
     let mut derived = [0; N];
     let expanded =
@@ -62,8 +63,8 @@ impl DataKey {
         &self.0
     }
 
-    /// Derives the proof that follows this key in `KEYS` once all files are encrypted. Release
-    /// 0.2.0 reads the proof as an unused earlier data key.
+    /// Derives the marker that is appended to `KEYS` once all files are encrypted. The marker has
+    /// the form of a data key, so release 0.2.0 accepts it as an earlier key that no file uses.
     pub(super) fn proof(&self) -> Self {
         Self::new(derive(&self.0, b"jeton/no-clear-files/1", &[]))
     }
@@ -95,8 +96,9 @@ impl Random {
 pub struct Keyring {
     /// The data keys, newest first.
     pub(super) keys: Vec<DataKey>,
+    /// The id of each data key, in the order of `keys`.
     ids: Vec<[u8; 8]>,
-    /// Whether new files are encrypted, with the first key.
+    /// Whether new files are encrypted. If so, they use the newest data key.
     pub(super) encrypts: bool,
     refuses_plaintext: AtomicBool,
     pub(super) random: Random,
@@ -122,7 +124,8 @@ impl Keyring {
     /// Checks that plaintext files may be read.
     ///
     /// # Errors
-    /// `InvalidData`, as for a tampered file: anyone with write access can create a plaintext file.
+    /// `InvalidData` if plaintext is refused. A plaintext file then counts as tampering, because
+    /// anyone with write access to the disk can create one.
     pub(crate) fn check_plaintext_allowed(&self) -> io::Result<()> {
         if self.refuses_plaintext.load(Ordering::Acquire) {
             let message = "it is not encrypted, as all files of this directory must be";
@@ -162,7 +165,7 @@ impl Keyring {
 
     fn derive_cipher(&self, key: &DataKey, file: &FileId) -> FileCipher {
         let secret = Zeroizing::new(derive::<32>(key.secret(), b"jeton/file/1", file));
-        let key = UnboundKey::new(&AES_256_GCM, &secret[..]).expect("it has 32 bytes");
+        let key = UnboundKey::new(&AES_256_GCM, &secret[..]).expect("a valid AES-256 key length");
         FileCipher {
             key: LessSafeKey::new(key),
             nonce_prefix: self.random.draw(),
@@ -197,16 +200,17 @@ impl FileCipher {
     /// encodes the chunk's location.
     pub(crate) fn seal(&self, aad: &[u8], plaintext: &[u8], out: &mut Vec<u8>) {
         let counter = u32::try_from(self.nonce_counter.fetch_add(1, Ordering::Relaxed));
-        let counter = counter.expect("no process writes 4 billion pieces to one file");
+        let counter = counter.expect("no process writes 4 billion chunks to one file");
         let mut nonce = [0; NONCE_LEN];
         nonce[..8].copy_from_slice(&self.nonce_prefix);
         nonce[8..].copy_from_slice(&counter.to_be_bytes());
+
         out.extend_from_slice(&nonce);
         let from = out.len();
         out.extend_from_slice(plaintext);
         let nonce = Nonce::assume_unique_for_key(nonce);
         let sealed = self.key.seal_in_place_separate_tag(nonce, Aad::from(aad), &mut out[from..]);
-        out.extend_from_slice(sealed.expect("a piece is far below 64 GiB").as_ref());
+        out.extend_from_slice(sealed.expect("a chunk is below AES-GCM's 64 GiB limit").as_ref());
     }
 
     /// Decrypts `sealed` in place, and returns the range of the plaintext. Returns `None` if the

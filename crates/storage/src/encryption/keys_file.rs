@@ -4,8 +4,8 @@
 //!   version 1 ‖ data keys of 32 bytes, the newest first ‖ perhaps a proof of 32 bytes
 //! ```
 //!
-//! The proof means that all files were encrypted when it was written. It is derived from a data
-//! key, and nobody can add or remove it without the operator's key.
+//! The *proof* is a marker that is added once all files of the directory are encrypted. It is
+//! derived from a data key, and nobody can add or remove it without the operator's key.
 
 use std::sync::Arc;
 
@@ -26,12 +26,14 @@ const KEY_BYTES: usize = 32;
 pub(super) struct KeysFile {
     /// The data keys, newest first. Never empty.
     pub(super) keys: Vec<DataKey>,
-    /// Whether all files were encrypted, so that any plaintext file must be foreign.
+    /// Whether all files had been encrypted when `KEYS` was written. If so, the node did not write
+    /// any plaintext file that is found in the directory.
     pub(super) has_proof: bool,
 }
 
 impl KeysFile {
-    /// Reads the file, if there is one. Also returns the operator's key that opens it.
+    /// Reads and decrypts `KEYS`. Returns its content and the operator key that decrypted it, or
+    /// `None` if the directory is not encrypted.
     pub(super) fn read<'o>(
         dir: &DataDir,
         operator: &'o OperatorKeys,
@@ -47,11 +49,14 @@ impl KeysFile {
         if operator.all().next().is_none() {
             return Err(EncryptionError::NoKey { dir: dir.path().to_owned() });
         }
+
+        // Try each configured key in turn.
         let file = dir.disk().open_to_read(&path).map_err(io_error("open", &path))?;
         for key in operator.all() {
             match SealedFile::open(Arc::clone(&file), key).and_then(|file| Ok(file.read_all()?)) {
                 Ok(content) => {
                     let keys = Self::decode(&Zeroizing::new(content));
+                    // Authentic content that can't be decoded must come from a newer release.
                     let newer = || EncryptionError::Damaged {
                         file: path.clone(),
                         source: SealedError::Newer { version: u16::from(VERSION) + 1 },
@@ -71,7 +76,10 @@ impl KeysFile {
         let (keys, rest) = keys.as_chunks::<KEY_BYTES>();
         let (last, before) =
             keys.split_last().filter(|_| *version == VERSION && rest.is_empty())?;
-        // Release 0.2.0 may have put a new key before the one that the proof belongs to.
+
+        // The last entry is either the oldest data key, or the marker of a fully encrypted
+        // directory. Compare it with the marker of every key, not only the first: release 0.2.0 may
+        // have added a new key without updating the marker.
         let has_proof = before.iter().any(|key| DataKey::new(*key).proof().secret() == last);
         let keys = if has_proof { before } else { keys };
         Some(Self { keys: keys.iter().copied().map(DataKey::new).collect(), has_proof })
@@ -88,6 +96,7 @@ impl KeysFile {
         let mut content = Zeroizing::new(vec![VERSION]);
         let proof = self.keys.first().filter(|_| self.has_proof).map(DataKey::proof);
         self.keys.iter().chain(&proof).for_each(|key| content.extend_from_slice(key.secret()));
+
         let path = dir.path().join(KEYS);
         let disk = dir.disk();
         let write = || {

@@ -1,5 +1,6 @@
-//! Compaction removes overwritten values from a day's files. sled only appends, so the database is
-//! copied in batches, and serves reads and writes between them.
+//! Compaction removes overwritten values from a day's files. sled only appends to its files, so the
+//! live entries are copied into a new database. The copy proceeds in batches, and the original
+//! serves reads and writes between the batches.
 //!
 //! A day without overwritten values has the marker file `COMPACT`, which is durably removed before
 //! the first overwrite. Days written by release 0.2.0 lack the marker, so they are compacted once.
@@ -7,7 +8,7 @@
 //! | after the step | a crash leaves | [`History::recover`] |
 //! |---|---|---|
 //! | copy `DAY` to `DAY.new`, sync | a copy, perhaps unfinished | removes the copy |
-//! | rename `DAY` to `DAY.old` | both, and no `DAY` | continues |
+//! | rename `DAY` to `DAY.old` | `DAY.new` and `DAY.old`, but no `DAY` | renames `DAY.new` |
 //! | rename `DAY.new` to `DAY` | `DAY.old`, or a part of it | removes it |
 
 use std::io;
@@ -27,7 +28,7 @@ pub(super) struct DayCopy {
     db: Database,
     /// All entries before this key have been copied.
     cursor: Vec<u8>,
-    /// No value has been replaced in the copy.
+    /// Whether the copy is free of overwritten values. If not, the day must be compacted again.
     is_compact: bool,
 }
 
@@ -40,7 +41,9 @@ impl History {
         if !RealDisk.exists(&self.dir)? {
             return Ok(());
         }
-        // In ascending order, so `DAY.new` comes before `DAY.old`.
+
+        // The listing is sorted, so `DAY.new` is handled while `DAY.old` still exists. The
+        // existence of `DAY.old` shows that the copy is complete.
         for name in RealDisk.list(&self.dir)? {
             let Some((day, kind @ ("new" | "old"))) = name.split_once('.') else { continue };
             let path = self.dir.join(&name);
@@ -55,8 +58,9 @@ impl History {
         RealDisk.sync_dir(&self.dir)
     }
 
-    /// Queues the days with overwritten values, or `all` days, for [`History::compact`]. Returns
-    /// whether any day is queued. A copy in progress continues.
+    /// Queues days for [`History::compact`]: every day if `all` is set, and otherwise only the days
+    /// with overwritten values. A compaction in progress is not interrupted. Returns whether any
+    /// day is queued.
     ///
     /// # Errors
     /// The operating system's error.
@@ -64,6 +68,7 @@ impl History {
         if self.copy.is_none() {
             self.recover()?;
         }
+
         for name in self.list_days()? {
             let is_due = all || !RealDisk.exists(&self.path(name).join(COMPACT_MARKER))?;
             if is_due && !self.compaction_queue.contains(&name) {
@@ -106,26 +111,33 @@ impl History {
             return Ok(false);
         }
         if (self.bytes_to_free)() > 0 {
-            let message = "there is no room for the copy of a day, so the day is removed";
+            let message = "the disk is too full to compact a day, so the day is removed";
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
+
         let from = self.copy.as_ref().map(|copy| copy.cursor.clone()).unwrap_or_default();
         let found: Vec<Entry> = self.with_database(name, move |db| {
             let found = db.range(from..).take(COPY_BATCH_ENTRIES);
             found.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
         })?;
+
         let mut copy = match self.copy.take() {
             Some(copy) => copy,
             None => {
                 remove_dir(&self.copy_path(name))?;
+                // `true` configures the database for frequent writes.
                 let db = Database::new(self.copy_path(name), true, self.timeout);
                 DayCopy { source: name, db, cursor: Vec::new(), is_compact: true }
             }
         };
+
+        // An empty batch means that the copy is complete.
         let Some((last, _)) = found.last() else {
             return self.install_copy(copy).map(|()| false);
         };
+        // Appending a zero byte gives the smallest key after `last_key`.
         copy.cursor = [&last[..], &[0]].concat();
+
         let recode =
             |entry: Entry| if entry.0 == DAY_START_KEY { Some(entry) } else { recode(entry) };
         let entries = found.into_iter().filter_map(recode).collect();
@@ -139,6 +151,7 @@ impl History {
         let day = self.path(copy.source);
         let new = self.copy_path(copy.source);
         let old = day.with_extension("old");
+
         let mut replace = || {
             copy.db.call(self.timeout, |db| db.flush().map(drop))?;
             copy.db.close();
@@ -150,12 +163,14 @@ impl History {
             RealDisk.rename(&day, &old)?;
             RealDisk.sync_dir(&self.dir)
         };
+
+        // `recover` finishes the swap. If the original was not moved, it removes the copy instead.
         let replaced = replace();
         drop(copy);
         replaced.and(self.recover())
     }
 
-    /// Creates a day's directory, and marks it as compact.
+    /// Creates a day's directory, with the marker file that shows that it needs no compaction.
     pub(super) fn create_day(&self, name: DayId) -> io::Result<()> {
         RealDisk.create_dir_all(&self.path(name))?;
         RealDisk.open_or_create(&self.path(name).join(COMPACT_MARKER)).map(drop)
@@ -180,7 +195,7 @@ impl History {
         }
     }
 
-    /// Removes the copy of a day that has been removed.
+    /// Removes the partial compaction copy if its source day no longer exists.
     pub(super) fn abandon_orphaned_copy(&mut self) {
         let is_gone =
             |copy: &DayCopy| RealDisk.exists(&self.path(copy.source)).is_ok_and(|exists| !exists);

@@ -29,7 +29,8 @@ pub(super) struct Database {
     is_write_heavy: bool,
     timeout: Duration,
     db: Option<sled::Db>,
-    /// The database is corrupt, has panicked or timed out. Its files must be removed.
+    /// Whether the database is corrupt, has panicked or has timed out. If so, the caller must
+    /// remove its files.
     pub(super) has_failed: bool,
 }
 
@@ -38,7 +39,9 @@ impl Database {
         Self { path, is_write_heavy, timeout, db: None, has_failed: false }
     }
 
-    /// Runs `call` on the database. An error closes the database or marks it as failed.
+    /// Runs `call` on the database, and opens the database first if necessary. Corruption, a panic
+    /// or a timeout sets `has_failed`. Any other error closes the database, and the next call
+    /// reopens it.
     pub(super) fn call<T: Send + 'static>(
         &mut self,
         timeout: Duration,
@@ -52,11 +55,13 @@ impl Database {
                 Some(db) => db,
                 None => open_at(&path, is_write_heavy)?,
             };
+
             // Don't drop the database during a panic: it could wait for its own threads forever.
             let db = ManuallyDrop::new(db);
             let result = call(&db);
             Ok::<_, sled::Error>((ManuallyDrop::into_inner(db), result))
         })?;
+
         let error = match outcome {
             Ok(Ok((db, result))) => {
                 self.db = Some(db);
@@ -65,12 +70,15 @@ impl Database {
                     Err(error) => error,
                 }
             }
+            // The database could not be opened.
             Ok(Err(error)) => error,
+            // The thread panicked or timed out.
             Err(reason) => {
                 self.fail();
                 return Err(io::Error::other(reason));
             }
         };
+
         if is_corruption(&error) {
             self.fail();
         } else {
@@ -109,7 +117,7 @@ pub(crate) fn run_with_timeout<T: Send + 'static>(
     // The receiver is gone if the call has timed out.
     background::start("jeton-sled", move || drop(sender.send(work())))?;
     Ok(receiver.recv_timeout(timeout).map_err(|error| match error {
-        RecvTimeoutError::Timeout => "sled did not answer",
+        RecvTimeoutError::Timeout => "sled timed out",
         RecvTimeoutError::Disconnected => "sled panicked",
     }))
 }
@@ -128,7 +136,8 @@ fn is_corruption(error: &sled::Error) -> bool {
 }
 
 fn open_at(path: &Path, is_write_heavy: bool) -> sled::Result<sled::Db> {
-    // Disable periodic flushes for days that are only read, or sled would fsync them anyway.
+    // Disable periodic flushes for days that are only read. sled would fsync their files even
+    // though nothing has changed.
     let (cache_bytes, flush_every_ms) = if is_write_heavy {
         (CACHE_BYTES, Some(FLUSH_INTERVAL_MS))
     } else {
@@ -145,16 +154,18 @@ pub(crate) fn open_sled(
 ) -> sled::Result<sled::Db> {
     let config = sled::Config::new().path(path).cache_capacity(cache_bytes);
     let config = config.flush_every_ms(flush_every_ms);
+
     for _ in 0..OPEN_ATTEMPTS_MAX {
         match config.open() {
-            // sled's threads may hold the lock a little longer than the database is open.
+            // sled's background threads may still hold the file lock shortly after the database was
+            // closed.
             Err(sled::Error::Io(error)) if error.to_string().contains("could not acquire lock") => {
                 std::thread::sleep(OPEN_RETRY_DELAY);
             }
             opened => {
                 let db = opened?;
-                // sled creates files with the umask's permissions. It may also remove files
-                // concurrently, so errors for single files are ignored.
+                // sled creates its files with the default permissions, so restrict them. Ignore
+                // errors for single files, because sled may remove files concurrently.
                 RealDisk.make_private(path)?;
                 for file in RealDisk.list(path)? {
                     let _ = RealDisk.make_private(&path.join(file));

@@ -42,9 +42,10 @@ fn files_are_readable_only_by_their_owner() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 2);
-    put(&mut history, NOON, b"a", b"alice").expect("it is written");
+    put(&mut history, NOON, b"a", b"alice").expect("put succeeds");
+
     let day = dir.path().join("20000-0");
-    let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode();
+    let mode = |path: &Path| fs::metadata(path).expect("file metadata").permissions().mode();
     assert_eq!(mode(&day) & 0o777, 0o700);
     for file in fs::read_dir(&day).expect("a day").map(|file| file.expect("a file").path()) {
         assert_eq!(mode(&file) & 0o077, 0, "{}", file.display());
@@ -57,19 +58,24 @@ fn expired_days_are_removed() {
     let mut history = open_history(&dir, 2);
     for day in 0..4_u8 {
         let at = days_later(day.into());
-        put(&mut history, at, &[b'a', day], &[day]).expect("it is written");
-        put(&mut history, at, b"b", b"another").expect("it is written");
+        put(&mut history, at, &[b'a', day], &[day]).expect("put succeeds");
+        put(&mut history, at, b"b", b"another").expect("put succeeds");
     }
+
     assert_eq!(find_values(&mut history, b"a"), (vec![vec![3], vec![2]], Some(days_later(2))));
-    assert_eq!(history.list_days().expect("names"), [(20_002, 0), (20_003, 0)]);
+    assert_eq!(history.list_days().expect("the days"), [(20_002, 0), (20_003, 0)]);
+
+    // A rewritten value survives a restart.
     let newer = |(_, value): &Entry| (value == &[2]).then(|| b"changed".to_vec());
-    history.rewrite(&[b"a".to_vec()], newer).expect("it is changed");
+    history.rewrite(&[b"a".to_vec()], newer).expect("rewrite succeeds");
     drop(history);
     let mut history = open_history(&dir, 2);
     assert_eq!(find_values(&mut history, b"a").0, [vec![3], b"changed".to_vec()]);
-    history.clear().expect("all is removed");
+
+    // After `clear`, the history is complete only since the next write.
+    history.clear().expect("clear succeeds");
     assert_eq!(find_values(&mut history, b"a"), (Vec::new(), None));
-    put(&mut history, days_later(3), b"a", b"new").expect("it is written");
+    put(&mut history, days_later(3), b"a", b"new").expect("put succeeds");
     assert_eq!(find_values(&mut history, b"a"), (vec![b"new".to_vec()], Some(days_later(3))));
 }
 
@@ -81,24 +87,30 @@ fn oldest_days_are_removed_when_disk_space_is_low() {
     let bytes_to_free = Box::new(move || shared_shortage.load(Ordering::Relaxed));
     let mut history = History::new(dir.path().to_owned(), 4, bytes_to_free);
     for day in 0..4_u8 {
-        put(&mut history, days_later(day.into()), &[b'a', day], &[day]).expect("it is written");
+        put(&mut history, days_later(day.into()), &[b'a', day], &[day]).expect("put succeeds");
     }
+
+    // A small shortage removes only the oldest day.
     shortage.store(1, Ordering::Relaxed);
     let maintenance_at = days_later(3).plus(MAINTENANCE_INTERVAL);
-    put(&mut history, maintenance_at, b"b", b"b").expect("one day is enough");
-    assert_eq!(history.list_days().expect("names"), [(20_001, 0), (20_002, 0), (20_003, 0)]);
+    put(&mut history, maintenance_at, b"b", b"b").expect("removing one day frees enough space");
+    assert_eq!(history.list_days().expect("the days"), [(20_001, 0), (20_002, 0), (20_003, 0)]);
+
+    // A shortage that can't be met removes all earlier days, and the write fails.
     shortage.store(u64::MAX, Ordering::Relaxed);
     let maintenance_at = maintenance_at.plus(MAINTENANCE_INTERVAL);
-    let refused = put(&mut history, maintenance_at, b"c", b"c").expect_err("there is no room");
+    let refused = put(&mut history, maintenance_at, b"c", b"c").expect_err("the disk is full");
     assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
     assert_eq!(
         find_values(&mut history, b"a"),
         (vec![vec![3]], Some(days_later(3))),
-        "today stays"
+        "the current day is never removed"
     );
+
+    // Writes resume after the backoff. Because of the gap, the history is complete only since then.
     shortage.store(0, Ordering::Relaxed);
     put(&mut history, maintenance_at.plus(MAINTENANCE_INTERVAL), b"c", b"c")
-        .expect("there is room again");
+        .expect("the disk has free space again");
     assert_eq!(
         find_values(&mut history, b"a"),
         (vec![vec![3]], Some(maintenance_at.plus(MAINTENANCE_INTERVAL)))
@@ -109,17 +121,19 @@ fn oldest_days_are_removed_when_disk_space_is_low() {
 fn transient_os_error_does_not_remove_a_day() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 3);
-    put(&mut history, NOON, b"a0", b"0").expect("it is written");
-    put(&mut history, days_later(1), b"a1", b"1").expect("it is written");
+    put(&mut history, NOON, b"a0", b"0").expect("put succeeds");
+    put(&mut history, days_later(1), b"a1", b"1").expect("put succeeds");
+
     for day in [(20_000, 0), (20_001, 0)] {
-        // Too many open files.
+        // Error 24 is `EMFILE`: too many open files.
         let out_of_files =
             |_: &sled::Db| Err::<(), sled::Error>(io::Error::from_raw_os_error(24).into());
-        let error = history.with_database(day, out_of_files).expect_err("it fails");
+        let error = history.with_database(day, out_of_files).expect_err("the injected error");
         assert_eq!(error.raw_os_error(), Some(24));
     }
+
     assert_eq!(find_values(&mut history, b"a"), (vec![b"1".to_vec(), b"0".to_vec()], Some(NOON)));
-    put(&mut history, days_later(1), b"a2", b"2").expect("it is written");
+    put(&mut history, days_later(1), b"a2", b"2").expect("put succeeds");
     assert_eq!(find_values(&mut history, b"a2").0, [b"2"]);
 }
 
@@ -130,10 +144,11 @@ fn one_pass_changes_the_entries_of_many_prefixes() {
     let keys: Vec<_> = (0..=u8::MAX).map(|index| vec![0, index]).collect();
     for day in 0..2 {
         let entries = keys.iter().map(|key| (key.clone(), b"old".to_vec())).collect();
-        history.put(days_later(day), entries, Vec::new()).expect("it is written");
+        history.put(days_later(day), entries, Vec::new()).expect("put succeeds");
     }
+
     let prefixes: Vec<_> = (0..200_u8).map(|index| vec![0, index]).collect();
-    history.rewrite(&prefixes, |_| Some(b"new".to_vec())).expect("all are changed");
+    history.rewrite(&prefixes, |_| Some(b"new".to_vec())).expect("rewrite succeeds");
     assert_eq!(history.open.len(), 1, "only today stays open");
     assert_eq!(find_values(&mut history, &[0, 199]).0, [b"new", b"new"]);
     assert_eq!(find_values(&mut history, &[0, 200]).0, [b"old", b"old"]);
@@ -144,10 +159,11 @@ fn query_can_span_a_hundred_days() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 366);
     for day in 0..100_u8 {
-        put(&mut history, days_later(day.into()), &[b'a', day], &[day]).expect("it is written");
+        put(&mut history, days_later(day.into()), &[b'a', day], &[day]).expect("put succeeds");
     }
     drop(history);
     let mut history = open_history(&dir, 366);
+
     let (values, since) = find_values(&mut history, b"a");
     assert!(values.iter().map(|value| value[0]).eq((0..100).rev()), "{values:?}");
     assert_eq!(since, Some(NOON));
@@ -157,26 +173,32 @@ fn query_can_span_a_hundred_days() {
 fn database_that_times_out_is_recreated() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 3);
-    put(&mut history, NOON, b"a0", b"0").expect("it is written");
-    put(&mut history, days_later(1), b"a1", b"1").expect("it is written");
+    put(&mut history, NOON, b"a0", b"0").expect("put succeeds");
+    put(&mut history, days_later(1), b"a1", b"1").expect("put succeeds");
+
+    // Block a call on the current day's database until it times out.
     let today = history.today.expect("a day");
     history.timeout = Duration::from_millis(50);
     let (unblock, release) = sync_channel::<()>(0);
     let hung = history.with_database(today, move |_| Ok(release.recv().is_ok()));
-    assert_eq!(hung.expect_err("it hangs").to_string(), "sled did not answer");
+    assert_eq!(hung.expect_err("a timeout").to_string(), "sled timed out");
     history.timeout = DATABASE_TIMEOUT;
-    assert_eq!(find_values(&mut history, b"a").0, [b"0"], "the other day answers");
+    assert_eq!(find_values(&mut history, b"a").0, [b"0"], "the previous day is still readable");
+
+    // The next write recreates the day with attempt number 1.
     let retry_at = days_later(1).plus(MAINTENANCE_INTERVAL);
-    put(&mut history, retry_at, b"a2", b"2").expect("it is written");
-    assert_eq!(history.list_days().expect("names"), [(20_000, 0), (20_001, 1)]);
+    put(&mut history, retry_at, b"a2", b"2").expect("put succeeds");
+    assert_eq!(history.list_days().expect("the days"), [(20_000, 0), (20_001, 1)]);
     assert_eq!(
         find_values(&mut history, b"a"),
         (vec![b"2".to_vec(), b"0".to_vec()], Some(retry_at))
     );
     drop(unblock);
-    put(&mut history, days_later(2), b"a3", b"3").expect("it is written");
+
+    // If a day in the middle is lost, the history is complete only since the following day.
+    put(&mut history, days_later(2), b"a3", b"3").expect("put succeeds");
     let fails = |_: &sled::Db| Err::<(), _>(sled::Error::Unsupported("a test".into()));
-    history.with_database((20_001, 1), fails).expect_err("it fails");
+    history.with_database((20_001, 1), fails).expect_err("the injected error");
     let (values, since) = find_values(&mut history, b"a");
     assert_eq!((values, since), (vec![b"3".to_vec(), b"0".to_vec()], Some(days_later(2))));
 }
@@ -187,19 +209,22 @@ fn crash_during_rollover_does_not_affect_other_days() {
     for step in 0..3 {
         let dir = tempfile::tempdir().expect("a directory");
         let mut history = open_history(&dir, 2);
-        put(&mut history, NOON, b"a0", b"0").expect("it is written");
-        put(&mut history, days_later(1), b"a1", b"1").expect("it is written");
+        put(&mut history, NOON, b"a0", b"0").expect("put succeeds");
+        put(&mut history, days_later(1), b"a1", b"1").expect("put succeeds");
         drop(history);
+
+        // Create the files that a crash at this step would leave.
         let oldest = dir.path().join("20000-0");
         match step {
-            0 => fs::remove_file(oldest.join("db")).expect("a part of the oldest goes"),
-            1 => fs::remove_dir_all(oldest).expect("the oldest goes"),
-            _ => fs::create_dir(dir.path().join("20002-0")).expect("the new one begins"),
+            0 => fs::remove_file(oldest.join("db")).expect("the oldest day's file is removed"),
+            1 => fs::remove_dir_all(oldest).expect("the oldest day is removed"),
+            _ => fs::create_dir(dir.path().join("20002-0")).expect("the new day is created"),
         }
+
         let mut history = open_history(&dir, 2);
-        put(&mut history, days_later(2), b"a2", b"2").expect("it is written");
+        put(&mut history, days_later(2), b"a2", b"2").expect("put succeeds");
         assert_eq!(find_values(&mut history, b"a").0, [b"2", b"1"], "step {step}");
-        assert_eq!(history.list_days().expect("names"), [(20_001, 0), (20_002, 0)]);
+        assert_eq!(history.list_days().expect("the days"), [(20_001, 0), (20_002, 0)]);
     }
 }
 
@@ -209,21 +234,25 @@ fn corrupt_database_is_recreated() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut history = open_history(&dir, 2);
         let entries = (0..200_u8).map(|index| (vec![b'a', index], vec![index; 200])).collect();
-        history.put(NOON, entries, Vec::new()).expect("it is written");
+        history.put(NOON, entries, Vec::new()).expect("put succeeds");
         drop(history);
+
+        // Flip one bit, at one of 60 offsets that are spread over the used part of the file.
         let file = dir.path().join("20000-0/db");
-        let mut bytes = fs::read(&file).expect("it is read");
+        let mut bytes = fs::read(&file).expect("a readable file");
         let written = bytes.iter().rposition(|byte| *byte != 0).expect("something is written");
         bytes[written * flip / 60] ^= 1 << (flip % 8);
-        fs::write(&file, bytes).expect("it is damaged");
+        fs::write(&file, bytes).expect("the corrupt file is written");
+
         let mut history = open_history(&dir, 2);
         // The corruption may surface in these calls, so ignore their results.
         let _ = put(&mut history, NOON, b"a", b"first");
         let _ = find_values(&mut history, b"a");
+
         let retry_at = NOON.plus(MAINTENANCE_INTERVAL);
         put(&mut history, retry_at, b"x", b"second")
             .or_else(|_| put(&mut history, retry_at.plus(MAINTENANCE_INTERVAL), b"x", b"second"))
-            .expect("it is written");
+            .expect("put succeeds");
         assert_eq!(find_values(&mut history, b"x").0.len(), 1, "flip {flip}");
     }
 }
@@ -234,18 +263,18 @@ fn files_contain(dir: &Path, text: &[u8]) -> bool {
         if path.is_dir() {
             files_contain(&path, text)
         } else {
-            memchr::memmem::find(&fs::read(path).expect("it is read"), text).is_some()
+            memchr::memmem::find(&fs::read(path).expect("a readable file"), text).is_some()
         }
     })
 }
 
 fn erase(history: &mut History, prefix: &[u8]) {
-    history.rewrite(&[prefix.to_vec()], |_| Some(Vec::new())).expect("it is changed");
+    history.rewrite(&[prefix.to_vec()], |_| Some(Vec::new())).expect("rewrite succeeds");
 }
 
 fn compact(history: &mut History) {
-    history.plan_compaction(false).expect("it is planned");
-    while history.compact(Some).expect("a step") {}
+    history.plan_compaction(false).expect("planning succeeds");
+    while history.compact(Some).expect("a batch is copied") {}
 }
 
 /// Builds a history of two days, each larger than one compaction batch. Alice's entry is in the
@@ -255,12 +284,13 @@ fn history_with_erasure(dir: &TempDir) -> History {
     for day in 0..2 {
         let others =
             (0..1_500_u16).map(|index| ([b"o", &index.to_be_bytes()[..]].concat(), vec![1]));
-        history.put(days_later(day), others.collect(), Vec::new()).expect("it is written");
+        history.put(days_later(day), others.collect(), Vec::new()).expect("put succeeds");
         let (key, value) = [(b"a", b"of-alice"), (b"c", b"of-carol")][day as usize];
-        put(&mut history, days_later(day), key, value).expect("it is written");
+        put(&mut history, days_later(day), key, value).expect("put succeeds");
     }
+
     erase(&mut history, b"a");
-    assert!(files_contain(dir.path(), b"of-alice"), "sled only appends");
+    assert!(files_contain(dir.path(), b"of-alice"), "the value is on disk until compaction");
     history
 }
 
@@ -268,13 +298,18 @@ fn history_with_erasure(dir: &TempDir) -> History {
 fn compaction_purges_overwritten_values_and_skips_clean_days() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = history_with_erasure(&dir);
-    history.plan_compaction(false).expect("it is planned");
+
+    // Only the day with the erasure is queued.
+    history.plan_compaction(false).expect("planning succeeds");
     assert_eq!(history.compaction_queue, [(20_000, 0)]);
+
     compact(&mut history);
     assert!(!files_contain(dir.path(), b"of-alice"));
     let (others, since) = find_values(&mut history, b"o");
     assert_eq!((others.len(), since), (3_000, Some(NOON)));
-    history.plan_compaction(false).expect("it is planned");
+
+    // A compacted day is not queued again.
+    history.plan_compaction(false).expect("planning succeeds");
     assert!(history.compaction_queue.is_empty());
 }
 
@@ -282,15 +317,22 @@ fn compaction_purges_overwritten_values_and_skips_clean_days() {
 fn writes_and_erasures_during_a_copy_are_not_lost() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = history_with_erasure(&dir);
-    history.plan_compaction(true).expect("it is planned");
+
+    // Queue all days, and stop after the first batch of the current day has been copied.
+    history.plan_compaction(true).expect("planning succeeds");
     while history.compaction_queue.len() > 1 || history.copy.is_none() {
-        assert!(history.compact(Some).expect("a step"));
+        assert!(history.compact(Some).expect("a batch is copied"));
     }
-    put(&mut history, days_later(1), b"d", b"behind the copy's place").expect("it is written");
+
+    // Change keys that the copy's cursor has already passed.
+    put(&mut history, days_later(1), b"d", b"behind the cursor").expect("put succeeds");
     erase(&mut history, b"c");
-    while history.compact(Some).expect("a step") {}
+
+    while history.compact(Some).expect("a batch is copied") {}
     assert_eq!(find_values(&mut history, b"d").0.len(), 1);
     assert!(!find_values(&mut history, b"c").0.contains(&b"of-carol".to_vec()));
+
+    // The erased value had been copied, so only a second compaction purges it.
     compact(&mut history);
     assert!(!files_contain(dir.path(), b"of-carol"));
 }
@@ -298,10 +340,13 @@ fn writes_and_erasures_during_a_copy_are_not_lost() {
 #[test]
 fn interrupted_compaction_keeps_live_entries_and_purges_erased_ones() {
     for step in 0..4 {
-        let dir = tempfile::tempdir().expect("one");
-        let compacted_dir = tempfile::tempdir().expect("one");
+        let dir = tempfile::tempdir().expect("a directory");
+        let compacted_dir = tempfile::tempdir().expect("a directory");
         drop(history_with_erasure(&dir));
         compact(&mut history_with_erasure(&compacted_dir));
+
+        // Simulate a crash after `step` steps of a compaction, using the finished copy from the
+        // other directory.
         let [day, new, old] =
             ["", ".new", ".old"].map(|suffix| dir.path().join(format!("20000-0{suffix}")));
         let renames = [
@@ -310,10 +355,11 @@ fn interrupted_compaction_keeps_live_entries_and_purges_erased_ones() {
             (new.clone(), &day),
         ];
         for (from, to) in &renames[..step] {
-            fs::rename(from, to).expect("it is renamed");
+            fs::rename(from, to).expect("rename succeeds");
         }
+
         let mut history = open_history(&dir, 3);
-        history.recover().expect("it is repaired");
+        history.recover().expect("recovery succeeds");
         compact(&mut history);
         assert!(!files_contain(dir.path(), b"of-alice"), "step {step}");
         assert_eq!(find_values(&mut history, b"o").0.len(), 3_000, "step {step}");
@@ -325,8 +371,8 @@ fn day_is_removed_if_the_disk_is_too_full_to_compact_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = history_with_erasure(&dir);
     history.bytes_to_free = Box::new(|| 1);
-    history.plan_compaction(false).expect("it is planned");
-    assert_eq!(history.compact(Some).expect_err("no room").kind(), io::ErrorKind::StorageFull);
+    history.plan_compaction(false).expect("planning succeeds");
+    assert_eq!(history.compact(Some).expect_err("disk full").kind(), io::ErrorKind::StorageFull);
     assert!(!files_contain(dir.path(), b"of-alice"));
     assert_eq!(find_values(&mut history, b"c").0, [b"of-carol"]);
 }

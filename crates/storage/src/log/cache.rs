@@ -1,4 +1,5 @@
-//! The newest entries in memory, up to a limit in bytes, plus all entries that are not synced yet.
+//! Caches the newest log entries in memory, up to a size limit. Entries that are not durable yet
+//! are always kept, even beyond the limit.
 //!
 //! The cache holds every entry from `first` to the end of the log, so earlier entries are synced
 //! and on disk. Each entry carries its write's sequence number (its *ticket*), which shows whether
@@ -13,7 +14,9 @@ const OVERHEAD_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct Cache {
+    /// Log index of the first cached entry.
     first: u64,
+    /// The entries, each with the sequence number of the write that appended it.
     entries: VecDeque<(u64, Bytes)>,
     bytes: usize,
 }
@@ -41,6 +44,7 @@ impl Cache {
         self.entries.extend(entries.iter().map(|entry| (ticket, entry.clone())));
     }
 
+    /// Drops the entries from `index` on.
     pub fn truncate(&mut self, index: u64) {
         while self.first + self.entries.len() as u64 > index
             && let Some((_, entry)) = self.entries.pop_back()
@@ -50,18 +54,20 @@ impl Cache {
         self.first = self.first.min(index);
     }
 
+    /// Drops the entries up to and including `index`.
     pub fn purge(&mut self, index: u64) {
         while self.first <= index && self.pop_front_if(|_| true) {}
         self.first = self.first.max(index + 1);
     }
 
-    /// Evicts the oldest entries until the cache fits into `bytes_max`. Entries with a ticket above
-    /// `synced_ticket` are not durable yet, and stay.
+    /// Evicts the oldest entries until the cache fits into `bytes_max`. `synced_ticket` is the
+    /// sequence number of the last durable write; entries of later writes are never evicted.
     pub fn evict(&mut self, synced_ticket: u64, bytes_max: usize) {
         while self.bytes > bytes_max && self.pop_front_if(|ticket| ticket <= synced_ticket) {}
     }
 
-    /// Returns an entry's ticket, or `None` if the entry is not cached.
+    /// Returns the sequence number of the write that appended entry `index`, or `None` if the entry
+    /// is not cached.
     pub fn ticket(&self, index: u64) -> Option<u64> {
         let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
         self.entries.get(offset).map(|(ticket, _)| *ticket)

@@ -22,8 +22,9 @@ pub enum LogError {
         /// The operating system's error.
         source: Arc<io::Error>,
     },
-    /// An fsync failed, so it is unknown whether the written bytes are on disk. The kernel drops
-    /// the pages that it failed to write, so a second fsync proves nothing.
+    /// An fsync failed, so it is unknown whether the written bytes are on disk. It must not be
+    /// retried: the kernel drops the pages that it failed to write, so a second fsync could succeed
+    /// without writing them.
     #[error(
         "can't sync {}: the log accepts no more writes; check the disk, then start again",
         file.display()
@@ -56,7 +57,7 @@ pub enum LogError {
     Missing {
         /// The segment.
         file: PathBuf,
-        /// Why the segment must exist.
+        /// The evidence that the segment should exist, such as the existence of newer segments.
         reason: &'static str,
     },
     /// A newer release wrote the segment.
@@ -74,7 +75,7 @@ pub enum LogError {
         known: u32,
     },
     /// The disk is too full for the next segment.
-    #[error("no room for the next segment of the log in {}: free some disk space", dir.display())]
+    #[error("no space for the next log segment in {}: free some disk space", dir.display())]
     Full {
         /// The log's directory.
         dir: PathBuf,

@@ -28,16 +28,18 @@ use crate::disk::Disk;
 
 /// When the disk is full, 1/16 of a segment is reserved for records other than entries.
 const RESERVED_SEGMENT_DIVISOR: u64 = 16;
-/// Idle time after which the log writes a sync marker. A busy log needs none, because each batch
-/// records the previous fsync.
+/// Idle time after which the log writes a sync marker, a record that tells recovery that the last
+/// batch was fsynced. A busy log needs no markers, because each batch reports the previous fsync.
 const SYNC_MARKER_DELAY: Duration = Duration::from_millis(5);
 
+/// The parts of the log that its callers share with the flusher thread.
 pub struct Shared {
     pub dir: PathBuf,
     options: LogOptions,
     /// The maximum size of an entry.
     entry_bytes_max: usize,
-    /// In a simulation there is no flusher thread: writes schedule [`Shared::run_once`] instead.
+    /// Whether the log runs in a simulation. There is no flusher thread then, and writes schedule
+    /// [`Shared::run_once`] instead.
     is_simulated: bool,
     core: Mutex<Core>,
     /// Signals that a write was queued, or that the log is closing.
@@ -49,25 +51,26 @@ pub struct Shared {
     pub spare: Arc<SegmentAllocator>,
 }
 
+/// The write queue, and the in-memory view of the log that includes the queued writes.
 #[derive(Default)]
 struct Core {
-    /// The log as callers see it.
+    /// The log's metadata as callers see it, including the effects of queued writes.
     metadata: LogMetadata,
     cache: Cache,
     queue: VecDeque<PendingWrite>,
     /// Bytes of all writes that are queued or being written, and not synced yet.
     unwritten_bytes: usize,
-    /// The latest committed log id has not been passed to the writer yet.
+    /// Whether the latest committed log id still has to be written to the segment.
     committed_is_dirty: bool,
     /// Sequence number of the last queued write.
     ticket: u64,
     /// Sequence number of the last durable write.
     ticket_synced: u64,
-    /// Number of truncations so far.
+    /// Number of truncations so far. A read uses it to detect a concurrent truncation.
     truncations: u64,
     failed: Option<LogError>,
     closing: bool,
-    /// The flusher is waiting for writes, and must be woken.
+    /// Whether the flusher is waiting for work, so that the next write must wake it.
     idle: bool,
     stats: LogStats,
 }
@@ -89,11 +92,13 @@ impl Shared {
         let is_encrypted = disk.encryption().is_some();
         let reserved = if is_encrypted { ENCRYPTED_RESERVED_BYTES } else { RESERVED_BYTES };
         let is_simulated = !options.inline && background::is_simulated();
+
         // Ignore a blank segment with outdated encryption: a new one will replace its file.
         let blank = recovered.blank.filter(|(_, file)| !file.outdated);
         let spare = SegmentAllocator::new(disk, dir.into(), segment_bytes, options.inline, blank);
         let spare = Arc::new(spare);
         spare.remove(recovered.obsolete);
+
         let index = Arc::new(Mutex::new(recovered.index));
         let mut writer = Writer::new(
             dir.to_owned(),
@@ -104,6 +109,7 @@ impl Shared {
             recovered.report.marked,
         );
         writer.rotate_if_outdated()?;
+
         let core = Core {
             cache: Cache::new(recovered.metadata.next),
             metadata: recovered.metadata,
@@ -131,6 +137,7 @@ impl Shared {
         if self.options.inline || self.is_simulated {
             return Ok(Vec::new());
         }
+
         let shared = Arc::clone(self);
         let spare = Arc::clone(&self.spare);
         let preparer = background::thread("jeton-log-spare", move || spare.run())
@@ -152,14 +159,18 @@ impl Shared {
             }
             return;
         }
+
         let ticket = core.ticket;
         core.unwritten_bytes += op.record_bytes();
         core.queue.push_back(PendingWrite { op, ticket, done });
         let wake = std::mem::take(&mut core.idle);
         drop(core);
+
         if wake {
             self.wake();
         }
+
+        // Without a flusher thread, the caller writes and fsyncs the queue itself.
         if self.options.inline {
             while self.flush() {}
             self.write_sync_marker();
@@ -172,12 +183,13 @@ impl Shared {
             return;
         }
         let shared = Arc::clone(self);
-        background::start("jeton-log", move || shared.run_once()).expect("it starts no thread");
+        background::start("jeton-log", move || shared.run_once()).expect("a simulated task always starts");
     }
 
     /// Runs one iteration of [`Shared::run`], for simulations.
     fn run_once(self: &Arc<Self>) {
         self.flush();
+
         let mut core = self.core.lock();
         if core.closing {
             return;
@@ -185,6 +197,7 @@ impl Shared {
         core.idle = core.queue.is_empty();
         let idle = core.idle;
         drop(core);
+
         if idle {
             self.write_sync_marker();
         } else {
@@ -196,16 +209,18 @@ impl Shared {
     pub fn write(self: &Arc<Self>, op: Op) -> Result<(), LogError> {
         let (sender, receiver) = mpsc::channel();
         self.submit(op, Some(Box::new(move |saved| drop(sender.send(saved)))));
+        // A simulated task must not wait for another task, so flush the queue here.
         while self.is_simulated && self.flush() {}
         receiver.recv().unwrap_or(Err(LogError::Closed))
     }
 
     pub fn save_committed(&self, committed: Bytes) {
         if committed.len() > METADATA_BYTES_MAX {
-            // Harmless: the committed log id only saves time after a restart.
+            // Dropping the committed log id is safe, because it only speeds up a restart.
             tracing::error!(bytes = committed.len(), "the committed log id is too large to keep");
             return;
         }
+
         let mut core = self.core.lock();
         core.metadata.committed = Some(committed);
         core.committed_is_dirty = true;
@@ -236,6 +251,7 @@ impl Shared {
         if !self.spare.full() {
             return true;
         }
+
         let core = self.core.lock();
         let reserved = self.options.segment_bytes / RESERVED_SEGMENT_DIVISOR;
         (core.unwritten_bytes + bytes) as u64 + reserved <= core.stats.remaining_bytes
@@ -246,13 +262,15 @@ impl Shared {
         if index >= core.metadata.next {
             return Err(LogError::Absent { index });
         }
-        // Entries leave the cache only after they were synced.
+
+        // An entry that is not cached is durable, because unsynced entries are never evicted.
         let Some(ticket) = core.cache.ticket(index) else { return Ok(()) };
         while core.ticket_synced < ticket {
             if let Some(error) = &core.failed {
                 return Err(error.clone());
             }
             if self.is_simulated {
+                // A simulation has no flusher thread to wait for.
                 drop(core);
                 self.flush();
                 core = self.core.lock();
@@ -282,11 +300,14 @@ impl Shared {
                 collected.clear();
                 continue;
             }
+
             next = next.max(core.metadata.first);
             let to = to.min(core.metadata.next);
             if next >= to {
                 return Ok(collected.entries);
             }
+
+            // The cache holds all entries from its first index to the end of the log.
             if next >= core.cache.first() {
                 for (index, entry) in (next..to).zip(core.cache.from(next)) {
                     if !collected.add(index, entry.clone()) {
@@ -295,6 +316,8 @@ impl Shared {
                 }
                 return Ok(collected.entries);
             }
+
+            // Read older entries from their segment, without holding the lock during the I/O.
             let to = to.min(core.cache.first());
             let remaining_bytes = bytes_max.saturating_sub(collected.bytes);
             let run = self.index.lock().find_run(next, to, remaining_bytes);
@@ -309,24 +332,27 @@ impl Shared {
         }
     }
 
-    /// Lets the flusher empty the queue, then ends the threads.
+    /// Refuses further writes, and asks the threads to exit once the queued writes are flushed.
     pub fn close(&self) {
         self.spare.close();
         let mut core = self.core.lock();
         let was_open = !std::mem::replace(&mut core.closing, true);
         core.idle = false;
         drop(core);
+
         self.queued.notify_all();
         if was_open && (self.options.inline || self.is_simulated) {
             self.finish();
         }
     }
 
+    /// Runs the flusher thread: writes batches until the log is closed and the queue is empty.
     fn run(&self) {
         let _guard = StopGuard(self);
         self.write_sync_marker();
         let mut is_marked = true;
         loop {
+            // Wait for writes. If none arrives soon after a batch, write a sync marker.
             let mut core = self.core.lock();
             while core.queue.is_empty() && !core.closing {
                 core.idle = true;
@@ -339,12 +365,14 @@ impl Shared {
                     core = self.core.lock();
                 }
             }
+
             core.idle = false;
             let is_drained = core.queue.is_empty();
             drop(core);
             if is_drained {
                 break;
             }
+
             self.flush();
             is_marked = false;
         }
@@ -355,6 +383,9 @@ impl Shared {
     fn flush(&self) -> bool {
         let mut writer = self.writer.lock();
         let (batch, committed) = self.core.lock().next_batch(self.options.batch_bytes_max);
+
+        // Group commit: buffer all writes, then fsync once. The first error skips the remaining
+        // steps, and fails the whole batch.
         let mut outcome = self.failure().map_or(Ok(()), Err);
         for item in &batch {
             outcome = outcome.and_then(|()| writer.write(&item.op));
@@ -363,8 +394,11 @@ impl Shared {
             outcome = outcome.and_then(|()| writer.write(&Op::Committed(committed)));
         }
         outcome = outcome.and_then(|()| writer.sync());
+
         let has_more = self.complete_batch(&writer, &batch, outcome.as_ref().err());
         drop(writer);
+
+        // Run the callbacks without any lock, because they may call the log.
         for done in batch.into_iter().filter_map(|item| item.done) {
             done(outcome.clone());
         }
@@ -395,13 +429,14 @@ impl Shared {
             core.stats.bytes = writer.bytes;
             core.stats.remaining_bytes = writer.remaining_bytes();
         }
+
         let has_more = !core.queue.is_empty();
         drop(core);
         self.synced.notify_all();
         has_more
     }
 
-    /// Writes a sync marker. Called when the queue is empty.
+    /// Appends a record that reports the last batch as fsynced. Called when the queue is empty.
     fn write_sync_marker(&self) {
         let mut writer = self.writer.lock();
         if self.failure().is_none()
@@ -434,13 +469,15 @@ impl Drop for StopGuard<'_> {
         core.failed.get_or_insert(LogError::Closed);
         let queue = std::mem::take(&mut core.queue);
         drop(core);
+
         self.0.synced.notify_all();
         queue.into_iter().filter_map(|item| item.done).for_each(|done| done(Err(LogError::Closed)));
     }
 }
 
 impl Core {
-    /// Checks a write and applies it to the log that callers see.
+    /// Validates a write, assigns its sequence number, and applies it to the in-memory metadata and
+    /// cache, so that readers see it at once.
     fn accept_write(&mut self, op: &Op, entry_bytes_max: usize) -> Result<(), LogError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -448,6 +485,7 @@ impl Core {
         if self.closing {
             return Err(LogError::Closed);
         }
+
         let bytes_max = match op {
             Op::Entries { .. } => entry_bytes_max,
             Op::Owner(_) => OWNER_BYTES_MAX,
@@ -456,6 +494,7 @@ impl Core {
         if let Some(bytes) = op.largest_payload().filter(|bytes| *bytes > bytes_max) {
             return Err(LogError::TooLarge { bytes, bytes_max });
         }
+
         let ticket = self.ticket + 1;
         match op {
             Op::Entries { first, entries } => {
@@ -476,12 +515,16 @@ impl Core {
             }
             Op::Seal => {}
         }
+
         self.ticket = ticket;
         Ok(())
     }
 
-    /// Takes the items for the next batch. The committed log id goes last, so a torn batch can't
-    /// contain it without the entries that were appended before it.
+    /// Takes queued writes for the next batch, until it reaches `bytes_max`. Also returns the
+    /// committed log id if it has changed and no writes remain queued.
+    ///
+    /// The caller must write that id last. Otherwise a crash could preserve the id, but lose the
+    /// entries that it refers to.
     fn next_batch(&mut self, bytes_max: usize) -> (Vec<PendingWrite>, Option<Bytes>) {
         let mut batch = Vec::with_capacity(self.queue.len());
         let mut bytes = 0;
@@ -491,6 +534,7 @@ impl Core {
             bytes += item.op.bytes();
             batch.push(item);
         }
+
         let include_committed =
             self.queue.is_empty() && std::mem::take(&mut self.committed_is_dirty);
         let committed = if include_committed { self.metadata.committed.clone() } else { None };
@@ -535,12 +579,14 @@ struct CollectedEntries {
 }
 
 impl CollectedEntries {
-    /// Adds an entry if it fits into `bytes_max`. The first entry always fits.
+    /// Adds an entry unless that would exceed `bytes_max`, and returns whether it was added. The
+    /// first entry is always added.
     fn add(&mut self, index: u64, entry: Bytes) -> bool {
         let bytes = self.bytes + entry.len();
         if bytes > self.bytes_max && !self.entries.is_empty() {
             return false;
         }
+
         self.bytes = bytes;
         self.entries.push((index, entry));
         true

@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 
 use super::segment::SegmentFile;
 
-/// All segments, oldest first. The last one is the live one.
+/// Maps log indexes to file offsets. Segments are ordered oldest first, and the last one is being
+/// written.
 #[derive(Debug, Default)]
 pub struct Index {
     segments: VecDeque<Segment>,
@@ -20,11 +21,12 @@ struct Segment {
     file: SegmentFile,
     /// Offset of the end of the segment's last record.
     end: u32,
+    /// Log index of the entry at `offsets[0]`.
     first: u64,
     offsets: Vec<u32>,
 }
 
-/// Consecutive entries in one file.
+/// The location of consecutive log entries in one segment file.
 #[derive(Debug)]
 pub struct EntryRun {
     pub sequence: u64,
@@ -32,7 +34,7 @@ pub struct EntryRun {
     pub first: u64,
     /// Offset of each entry's record.
     pub offsets: Vec<u32>,
-    /// Offset where the run ends. Records of other kinds may lie before it.
+    /// Offset at which to stop reading. The range may also contain other records, such as votes.
     pub end: u32,
 }
 
@@ -48,7 +50,7 @@ impl Index {
         self.segments.push_back(segment);
     }
 
-    /// Adds an entry of the last segment.
+    /// Records that entry `index` starts at `offset` in the newest segment.
     pub fn add(&mut self, index: u64, offset: u32) {
         if let Some(segment) = self.segments.back_mut() {
             if segment.offsets.is_empty() {
@@ -88,8 +90,8 @@ impl Index {
         }
     }
 
-    /// Removes the oldest segments that have no entries, and returns them. Never removes the last
-    /// one.
+    /// Removes leading segments that have no entries left, and returns their sequence numbers. The
+    /// newest segment is never removed.
     pub fn remove_unneeded(&mut self) -> Vec<u64> {
         let mut removed = Vec::new();
         while self.segments.len() > 1
@@ -111,14 +113,18 @@ impl Index {
     pub fn find_run(&self, from: u64, to: u64, bytes_max: usize) -> Option<EntryRun> {
         let segment_index = self.segments.partition_point(|segment| segment.next() <= from);
         let segment = self.segments.get(segment_index).filter(|segment| segment.first <= from)?;
+
         let skip = (from - segment.first) as usize;
         let take = (to.min(segment.next()) - from) as usize;
         let rest = &segment.offsets[skip..];
+
+        // Extend the run while it fits. An entry is taken to end where the next entry begins.
         let end_offset = |entry: usize| rest.get(entry + 1).copied().unwrap_or(segment.end);
         let mut count = 1;
         while count < take && (end_offset(count) - rest[0]) as usize <= bytes_max {
             count += 1;
         }
+
         Some(EntryRun {
             sequence: segment.sequence,
             file: segment.file.clone(),
@@ -138,7 +144,8 @@ impl Index {
         bytes.sum()
     }
 
-    /// Returns the index of the first entry in the newest segments that together fit into `bytes`.
+    /// Returns the first index to keep if the log should occupy at most `bytes`. Only whole
+    /// segments are counted, starting with the newest.
     pub fn first_within(&self, bytes: u64) -> u64 {
         let mut left = bytes;
         let mut first = self.segments.back().map_or(0, Segment::next);
@@ -150,7 +157,8 @@ impl Index {
         first
     }
 
-    /// Returns the last index in any sealed segment with outdated encryption, if there is one.
+    /// Returns the last entry index of the finished segments that don't use the current encryption,
+    /// or `None` if there is no such segment.
     pub fn outdated_upto(&self) -> Option<u64> {
         let sealed = self.segments.iter().rev().skip(1);
         let outdated = sealed.filter(|segment| segment.file.outdated);

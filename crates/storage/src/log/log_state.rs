@@ -1,8 +1,8 @@
 //! The metadata that results from applying a log's records. File offsets are in the index instead.
 //!
-//! There are three instances: the log as callers see it, the log as the flusher has written it
-//! (copied into each new segment), and the log as recovery reads it. All three follow the same
-//! rules.
+//! The log has three instances of this metadata. One includes queued writes, and is what callers
+//! see. One reflects what the flusher has written, and is copied into each new segment. Recovery
+//! builds the third from the files. Sharing one type makes all three apply records in the same way.
 
 use bytes::Bytes;
 
@@ -19,7 +19,7 @@ pub struct LogMetadata {
     pub purged: Option<(u64, Bytes)>,
     pub vote: Option<Bytes>,
     pub committed: Option<Bytes>,
-    /// The owner of the log.
+    /// The bytes that identify the node that owns the log.
     pub owner: Option<Bytes>,
 }
 
@@ -28,8 +28,8 @@ impl LogMetadata {
         self.first == self.next
     }
 
-    /// Adds `count` entries from `index` on. They must follow the last one. Only a log that never
-    /// had an entry may start at any index.
+    /// Adds `count` entries that start at `index`. Fails unless they directly follow the last
+    /// entry. Only an empty log that was never purged may start at any index.
     pub fn append(&mut self, index: u64, count: usize) -> Result<(), LogError> {
         if index != self.next {
             if !self.is_empty() || self.purged.is_some() {
@@ -46,8 +46,8 @@ impl LogMetadata {
         self.next = self.next.min(index.max(self.first));
     }
 
-    /// Drops the entries up to `index`. The log continues after `index` even if it never contained
-    /// that entry.
+    /// Drops the entries up to and including `index`. If `index` is beyond the last entry, the next
+    /// index becomes `index + 1`.
     pub fn purge(&mut self, index: u64, log_id: Bytes) {
         if self.purged.as_ref().is_some_and(|(purged, _)| *purged > index) {
             return;

@@ -1,4 +1,5 @@
-//! One record: a header of 32 bytes, the payload, then zeros up to a multiple of 8. Little-endian.
+//! The format of a log record: a 32-byte header, the payload, and zero padding up to a multiple of
+//! 8 bytes. Numbers are little-endian.
 //!
 //! ```text
 //!  0        4    5     8          16         20          24            28           32
@@ -17,7 +18,7 @@
 /// Bytes of a record's header.
 pub const HEADER_BYTES: usize = 32;
 
-/// The kind of a record. Numbers never change; new kinds are only added.
+/// The kind of a record. The numbers are stored on disk, so they must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -31,17 +32,18 @@ pub enum Kind {
     Committed = 4,
     /// Drops the entries from this index on.
     Truncate = 5,
-    /// Drops the entries up to this index. Payload: the log id of the last one.
+    /// Drops the entries up to and including this index. The payload is that entry's log id.
     Purge = 6,
     /// Ends a segment. The next segment already exists when this record is written.
     Seal = 7,
-    /// A sync marker: it has no payload, and only carries the header's *synced to* offset.
+    /// A sync marker. It has no payload; its header's `synced_to` tells recovery that the preceding
+    /// batch was fsynced.
     Synced = 8,
-    /// The owner of the log.
+    /// Identifies the node that owns the log.
     Owner = 9,
 }
 
-/// A header whose checksum is correct.
+/// A decoded record header whose checksum has been verified.
 #[derive(Debug, Clone, Copy)]
 pub struct Header {
     pub payload_bytes: usize,
@@ -50,7 +52,7 @@ pub struct Header {
     pub previous_crc: u32,
     pub synced_to: u32,
     payload_crc: u32,
-    /// The value of the next record's `previous`.
+    /// The checksum of this header. The next record repeats it as its `previous_crc`.
     pub crc: u32,
 }
 
@@ -82,6 +84,7 @@ pub fn encode(
     let mut payload_crc = crc32fast::Hasher::new();
     payload_crc.update(payload);
     payload_crc.update(padding);
+
     let mut header = [0; HEADER_BYTES];
     header[0..4].copy_from_slice(&(payload.len() as u32).to_le_bytes());
     header[4] = kind as u8;
@@ -91,19 +94,22 @@ pub fn encode(
     header[24..28].copy_from_slice(&payload_crc.finalize().to_le_bytes());
     let crc = crc32fast::hash(&header[..28]);
     header[28..].copy_from_slice(&crc.to_le_bytes());
+
     buffer.extend_from_slice(&header);
     buffer.extend_from_slice(payload);
     buffer.extend_from_slice(padding);
     crc
 }
 
-/// Reads the header at the start of `bytes`; `None` if its checksum is wrong.
+/// Decodes the header at the start of `bytes`. Returns `None` if it is incomplete, or its checksum
+/// or kind is invalid.
 pub fn decode_header(bytes: &[u8]) -> Option<Header> {
     let (header, _) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let crc = u32_at(header, 28);
     if crc32fast::hash(&header[..28]) != crc {
         return None;
     }
+
     Some(Header {
         payload_bytes: u32_at(header, 0) as usize,
         kind: Kind::from_byte(header[4])?,
@@ -116,8 +122,8 @@ pub fn decode_header(bytes: &[u8]) -> Option<Header> {
 }
 
 impl Header {
-    /// Returns the payload of the record at the start of `bytes`, or `None` if its checksum is
-    /// wrong.
+    /// Returns the payload of the record at the start of `bytes`, or `None` if the payload is
+    /// incomplete or corrupt.
     pub fn payload<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let padded = bytes.get(HEADER_BYTES..size(self.payload_bytes))?;
         (crc32fast::hash(padded) == self.payload_crc).then(|| &padded[..self.payload_bytes])

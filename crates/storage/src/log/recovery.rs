@@ -1,7 +1,8 @@
 //! Replays the log's segments at startup, and distinguishes torn writes from corruption.
 //!
-//! Recovery follows the records from the oldest segment on. Each record contains the crc of the one
-//! before. Where this chain ends, at offset *T* of some segment, there are these cases:
+//! Recovery reads the records from the oldest segment on. Each record contains the CRC of its
+//! predecessor. Let *T* be the offset at which this chain of valid records ends. The bytes after
+//! *T* determine the result:
 //!
 //! | after *T* | result |
 //! |---|---|
@@ -38,9 +39,9 @@ pub struct LogReport {
     pub entries: u64,
     /// The torn batch that recovery discarded, if any.
     pub torn: Option<TornBatch>,
-    /// The last record is a sync marker, so no acknowledged write is missing. Without the marker,
-    /// as after a power loss, corruption of the very last batch looks like a torn write and sets
-    /// `torn`.
+    /// Whether the last record is a sync marker, which shows that no acknowledged write is missing.
+    /// The marker may be absent after a power loss. Corruption of the very last batch then looks
+    /// like a torn write, and is reported in `torn`.
     pub marked: bool,
 }
 
@@ -50,7 +51,7 @@ pub struct LogReport {
 pub struct TornBatch {
     /// The segment.
     pub file: PathBuf,
-    /// New end of the log.
+    /// The offset in the segment at which the log now ends.
     pub offset: u64,
     /// The number of bytes after `offset` that recovery zeroed.
     pub bytes: u64,
@@ -60,7 +61,9 @@ pub struct RecoveredLog {
     pub index: Index,
     pub metadata: LogMetadata,
     pub tail: Tail,
+    /// The preallocated next segment and its sequence number, if one exists.
     pub blank: Option<(u64, SegmentFile)>,
+    /// Sequence numbers of the segments that are no longer needed, and can be removed.
     pub obsolete: Vec<u64>,
     pub report: LogReport,
 }
@@ -78,10 +81,13 @@ pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
 pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<RecoveredLog, LogError> {
     disk.create_dir_all(dir).map_err(LogError::io("create", dir))?;
     let names = disk.list(dir).map_err(LogError::io("list", dir))?;
+
+    // Remove a segment whose creation was interrupted.
     if names.iter().any(|name| name == segment::TMP_FILE_NAME) {
         let tmp = dir.join(segment::TMP_FILE_NAME);
         disk.remove(&tmp).map_err(LogError::io("remove", &tmp))?;
     }
+
     let mut sequences: Vec<u64> =
         names.iter().filter_map(|name| segment::parse_sequence(name)).collect();
     if sequences.is_empty() {
@@ -89,6 +95,7 @@ pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<Recove
         sequences.push(1);
     }
     disk.sync_dir(dir).map_err(LogError::io("sync", dir))?;
+
     let mut replay = Replay { dir: dir.to_owned(), ..Replay::default() };
     for sequence in sequences {
         let (file, content) = segment::open(disk, &segment::path(dir, sequence), sequence)?;
@@ -97,6 +104,7 @@ pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<Recove
     replay.finish()
 }
 
+/// The state of recovery while it reads the segments in order.
 #[derive(Default)]
 struct Replay {
     dir: PathBuf,
@@ -104,19 +112,19 @@ struct Replay {
     metadata: LogMetadata,
     /// Header crc of the last record; `None` before the first.
     crc: Option<u32>,
-    /// The last segment read, and whether it ends with a seal.
+    /// The sequence number of the last segment read, and whether it ends with a `Seal` record.
     last: Option<(u64, bool)>,
-    /// Records that are possibly not synced.
+    /// The last records read, which may not have been fsynced.
     unsynced: Option<UnsyncedTail>,
-    /// The end of the log, once it is found.
+    /// The offset and segment at which the log ends; `None` until recovery has reached it.
     tail: Option<Tail>,
     torn: Option<TornBatch>,
     marked: bool,
     blank: Option<(u64, SegmentFile)>,
 }
 
-/// The end of the newest segment with records. Only this segment can have unsynced records, because
-/// a segment is synced to its end before the next one gets a record.
+/// The byte range at the end of the log that may not have been fsynced. It lies within one segment,
+/// because a segment is fsynced completely before the next one gets a record.
 struct UnsyncedTail {
     sequence: u64,
     file: SegmentFile,
@@ -125,9 +133,11 @@ struct UnsyncedTail {
     end: usize,
 }
 
-/// Why the records of a segment end.
+/// Describes how the valid records of a segment end.
 enum SegmentEnd {
+    /// With a `Seal` record: the log continues in the next segment.
     Sealed,
+    /// At this offset, which is the end of the log.
     At(usize),
 }
 
@@ -143,6 +153,8 @@ impl Replay {
         {
             return Err(self.missing(last + 1, "there are newer segments"));
         }
+
+        // Only blank segments may follow the end of the log.
         let blank = used_len(content) == FIRST_RECORD_OFFSET;
         if let Some(tail) = &self.tail {
             if !blank {
@@ -154,9 +166,12 @@ impl Replay {
             self.last = Some((sequence, false));
             return Ok(());
         }
+
+        // The oldest segment can be blank only in a new log.
         if self.crc.is_none() && sequence > 1 && blank {
             return Err(self.missing(sequence - 1, "a blank segment follows it"));
         }
+
         self.index.add_segment(sequence, file.clone(), self.metadata.next);
         let end = self.replay_records(sequence, &file, content)?;
         self.last = Some((sequence, matches!(end, SegmentEnd::Sealed)));
@@ -180,6 +195,8 @@ impl Replay {
         loop {
             let rest = content.get(offset..).unwrap_or(&[]);
             let Some(header) = record::decode_header(rest) else { break };
+
+            // A valid header in the wrong place can't be the result of a torn write.
             let damaged = |reason: String| Err(LogError::damaged(&path, offset, reason));
             if (header.kind == Kind::Begin) != (offset == FIRST_RECORD_OFFSET) {
                 return damaged(format!("a record of kind {:?} can't be here", header.kind));
@@ -187,6 +204,7 @@ impl Replay {
             if self.crc.is_some_and(|crc| crc != header.previous_crc) {
                 return damaged("the record does not follow the one before it".into());
             }
+
             let Some(payload) = header.payload(rest) else { break };
             let content = match header.kind {
                 // Recovery needs only an entry's offset. Entries are decrypted when they are read.
@@ -199,6 +217,7 @@ impl Replay {
             if let Err(reason) = self.apply_record(&header, content, offset) {
                 return damaged(reason);
             }
+
             self.crc = Some(header.crc);
             self.marked = header.kind == Kind::Synced;
             offset += record::size(payload.len());
@@ -222,15 +241,18 @@ impl Replay {
         let metadata = &mut self.metadata;
         let index = header.index;
         if index == u64::MAX {
-            return Err("no entry has this index".to_owned());
+            return Err("the record's index is out of range".to_owned());
         }
+
         match header.kind {
             Kind::Begin => {
-                let first = (*payload).try_into().map_err(|_| "a short first record".to_owned())?;
+                let first = (*payload).try_into().map_err(|_| "invalid Begin record".to_owned())?;
                 let first = u64::from_le_bytes(first);
                 if first > index {
                     return Err(format!("the log begins at {first}, but continues at {index}"));
                 }
+
+                // The oldest segment sets the index range. Later segments must agree with it.
                 if self.crc.is_none() {
                     metadata.first = first;
                     metadata.next = index;
@@ -273,6 +295,9 @@ impl Replay {
         if used <= records_end {
             return Ok(None);
         }
+
+        // Look for a later record that reports the unreadable bytes as fsynced. Records are aligned
+        // to 8 bytes.
         let path = segment::path(&self.dir, sequence);
         let witness = (records_end..used).step_by(8).find(|&offset| {
             record::decode_header(&content[offset..]).is_some_and(|header| {
@@ -293,6 +318,7 @@ impl Replay {
         }
     }
 
+    /// Checks that no segment is missing, and makes the recovered log durable.
     fn finish(mut self) -> Result<RecoveredLog, LogError> {
         let Some(tail) = self.tail.take() else {
             let next = self.last.map_or(1, |(sequence, _)| sequence + 1);
@@ -300,10 +326,12 @@ impl Replay {
         };
         let (oldest, first) = self.index.oldest().unwrap_or((1, None));
         if !self.metadata.is_empty() && first.is_none_or(|first| first > self.metadata.first) {
-            return Err(self.missing(oldest.saturating_sub(1), "entries not purged were in it"));
+            return Err(self.missing(oldest.saturating_sub(1), "it contained unpurged entries"));
         }
+
         self.rewrite_unsynced_tail()?;
         self.zero_torn_batch(&tail)?;
+
         let obsolete = self.index.remove_unneeded();
         let report = LogReport {
             segments: self.index.segments(),
@@ -317,6 +345,8 @@ impl Replay {
         Ok(RecoveredLog { index, metadata, tail, blank, obsolete, report })
     }
 
+    /// Writes the log's last records again and fsyncs them. After a failed fsync in an earlier
+    /// process, they may exist only in the page cache, where an fsync alone would skip them.
     fn rewrite_unsynced_tail(&self) -> Result<(), LogError> {
         let Some(unsynced) = &self.unsynced else { return Ok(()) };
         let path = segment::path(&self.dir, unsynced.sequence);
@@ -331,12 +361,14 @@ impl Replay {
         let Some(TornBatch { file: path, offset, bytes }) = &self.torn else { return Ok(()) };
         let mut torn = vec![0; *bytes as usize];
         tail.file.read_exact_at(&mut torn, *offset).map_err(LogError::io("read", path))?;
+
         let zeros = vec![0; torn.len()];
         tail.file.write_at(&zeros, *offset).map_err(LogError::io("write", path))?;
         tail.file.sync().map_err(|error| {
-            // The disk may still contain the torn batch. The next start must see it: otherwise it
-            // would overwrite only a part, and a later start would find the rest. If this write
-            // fails too, nothing more can be done.
+            // The disk may still contain the torn batch, while the page cache now has zeros.
+            // Restore the cached bytes, so that the next start sees the batch and zeroes it again.
+            // Otherwise new records would overwrite only a part of it, and a later start would find
+            // the rest. If this write fails too, nothing more can be done.
             let _ = tail.file.write_at(&torn, *offset);
             LogError::sync(path)(error)
         })
@@ -351,7 +383,7 @@ impl Replay {
 fn used_len(content: &[u8]) -> usize {
     const ZEROS: [u8; 4096] = [0; 4096];
     let mut end = content.len();
-    // A page at a time first, because a segment is mostly zeros.
+    // Skip whole pages of zeros first, which is faster, because a segment is often mostly zeros.
     while end >= FIRST_RECORD_OFFSET + ZEROS.len() && content[end - ZEROS.len()..end] == ZEROS {
         end -= ZEROS.len();
     }

@@ -34,12 +34,13 @@ use crate::encryption::{
 
 /// Offset of a segment's first record.
 pub const FIRST_RECORD_OFFSET: usize = FILE_HEADER_BYTES;
-/// Bytes of each segment that entries can't use: its header, the summary of earlier segments, the
-/// seal.
+/// Bytes of each segment that are reserved for its header, for the metadata records at its start,
+/// and for the final `Seal` record. The largest entry is smaller than a segment by this amount.
 pub const RESERVED_BYTES: usize = 1152;
-/// Bytes of each encrypted segment that entries can't use.
+/// Replaces [`RESERVED_BYTES`] in encrypted segments, where each payload also has a nonce and a
+/// tag.
 pub const ENCRYPTED_RESERVED_BYTES: usize = 1344;
-/// Limit for a vote or a log id, so that they always fit into the reserved bytes.
+/// Maximum size of an encoded vote or log id, so that they always fit into [`RESERVED_BYTES`].
 pub const METADATA_BYTES_MAX: usize = 256;
 /// Maximum size of the owner record's payload, so that it fits into the reserved bytes.
 pub const OWNER_BYTES_MAX: usize = 64;
@@ -55,7 +56,8 @@ const ENCRYPTED_FORMAT: u32 = 2;
 pub struct SegmentFile {
     file: Arc<dyn DiskFile>,
     cipher: Option<Arc<FileCipher>>,
-    /// The segment's encryption differs from that of new segments.
+    /// Whether this segment is encrypted differently from new segments, for example with an old
+    /// key.
     pub outdated: bool,
 }
 
@@ -99,7 +101,8 @@ impl SegmentFile {
         Cow::Owned(sealed)
     }
 
-    /// Reverses [`SegmentFile::seal`]; `None` if the record was altered.
+    /// Decrypts the payload of a record, if this segment is encrypted. Returns `None` if the record
+    /// was altered.
     pub fn open(&self, header: &Header, payload: Bytes) -> Option<Bytes> {
         let Some(cipher) = self.cipher.as_ref().filter(|_| !payload.is_empty()) else {
             return Some(payload);
@@ -133,6 +136,7 @@ pub fn create(
     let key = disk.encryption().and_then(|encrypted| encrypted.keyring().new_file());
     let (id, cipher) = key.unzip();
     let disk = raw_disk(disk);
+
     let create_file = || -> io::Result<_> {
         let file = disk.open_or_create(&tmp)?;
         file.set_len(0)?;
@@ -143,6 +147,7 @@ pub fn create(
         disk.sync_dir(dir)?;
         Ok(file)
     };
+
     let created = create_file().map_err(LogError::io("prepare", &tmp));
     if matches!(&created, Err(error) if error.is_full()) {
         // Free the space for other files. If that fails too, the next attempt overwrites the file.
@@ -165,16 +170,19 @@ pub fn open(
     let file = raw_disk(disk).open(path).map_err(LogError::io("open", path))?;
     let content = file.read_all().map_err(LogError::io("read", path))?;
     check_header(path, &content, sequence)?;
+
     let id = parse_file_id(&content);
     let keyring = disk.encryption().map(|encrypted| encrypted.keyring());
     let cipher = match (&id, keyring) {
         (None, None) => None,
+        // A plaintext segment needs no cipher, but is an error if plaintext is refused.
         (None, Some(keyring)) => keyring.check_plaintext_allowed().err().map(Err),
         (Some(id), Some(keyring)) => Some(keyring.cipher(id)),
         (Some(_), None) => Some(Err(io::Error::other("it is encrypted, and there is no key"))),
     };
     let cipher = cipher.transpose();
     let cipher = cipher.map_err(|error| LogError::damaged(path, 0, error.to_string()))?;
+
     let outdated = keyring.is_some_and(|keyring| keyring.is_outdated(id.as_ref()));
     Ok((SegmentFile { file, cipher: cipher.map(Arc::new), outdated }, content))
 }
@@ -190,25 +198,31 @@ fn encode_header(sequence: u64, bytes: u64, id: Option<&FileId>) -> [u8; FIRST_R
     header
 }
 
-/// Checks that `content` starts with the header of this segment and has the length in that header.
+/// Validates a segment's header: its checksum, magic and format, its sequence number, and the file
+/// length that it records.
 fn check_header(file: &Path, content: &[u8], expected: u64) -> Result<(), LogError> {
     let damaged = |reason: &str| LogError::damaged(file, 0, reason);
     let Some(found) = content.first_chunk::<FIRST_RECORD_OFFSET>() else {
         return Err(damaged("the file is shorter than a segment's header"));
     };
+
+    // The CRC in bytes 60..64 is the upper half of the little-endian `u64` at offset 56.
     let u64_at = |offset: usize| (&found[offset..]).get_u64_le();
     if crc32fast::hash(&found[..60]) != (u64_at(56) >> 32) as u32 {
         return Err(damaged("the checksum of the segment's header does not match"));
     }
     if found[..8] != MAGIC {
-        return Err(damaged("it does not start as a segment does"));
+        return Err(damaged("the segment's magic bytes are invalid"));
     }
+
     let format = u64_at(8) as u32;
     if ![FORMAT, ENCRYPTED_FORMAT].contains(&format) {
         let file = file.into();
         let known = ENCRYPTED_FORMAT;
         return Err(LogError::NewerFormat { file, found: format, known });
     }
+
+    // The sequence number is at offset 16, and the file length at offset 24.
     if u64_at(16) != expected {
         return Err(damaged("its header names another segment: the file was renamed"));
     }

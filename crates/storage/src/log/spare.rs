@@ -29,9 +29,10 @@ pub struct SegmentAllocator {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     segment_bytes: u64,
-    /// There is no background thread: each call does its work inline.
+    /// Whether each call does its work itself, because there is no background thread.
     inline: bool,
-    /// In a simulation, each requested segment schedules [`Self::run_once`].
+    /// Whether the log runs in a simulation, where a request for a segment schedules
+    /// [`Self::run_once`] instead of waking a thread.
     is_simulated: bool,
     /// Bytes of the disk that are reserved for other files.
     reserved_bytes: OnceLock<Arc<AtomicU64>>,
@@ -44,13 +45,16 @@ pub struct SegmentAllocator {
 
 #[derive(Debug, Default)]
 struct AllocatorState {
+    /// Sequence number of the segment to create next.
     requested: Option<u64>,
+    /// The preallocated segment that the writer has not taken yet.
     ready: Option<(u64, SegmentFile)>,
+    /// Sequence numbers of the segments to remove, oldest first.
     obsolete: VecDeque<u64>,
     failed: Option<LogError>,
-    /// A removal failed, so no more segments are removed.
+    /// Whether a removal has failed. Removing later segments would then leave a gap, so none are.
     removal_failed: bool,
-    /// Stop waiting for space.
+    /// Whether the log is closing. A full disk is then an error, instead of a reason to wait.
     closing: bool,
     stop: bool,
 }
@@ -77,11 +81,13 @@ impl SegmentAllocator {
         }
     }
 
-    /// Calls `changed` with whether the disk is full, now and after each change.
+    /// Registers `callback`, and calls it with whether the disk is full, now and after each change.
     pub fn on_full_change(&self, changed: Box<dyn Fn(bool) + Send + Sync>) {
         self.full_changed.get_or_init(|| changed)(self.full());
     }
 
+    /// Records whether the disk is full, and reports a change to the callback. Returns whether the
+    /// value changed.
     fn set_full(&self, full: bool) -> bool {
         let has_changed = self.full.swap(full, Ordering::AcqRel) != full;
         if let Some(changed) = self.full_changed.get().filter(|_| has_changed) {
@@ -90,7 +96,8 @@ impl SegmentAllocator {
         has_changed
     }
 
-    /// Reserves this many bytes of the disk for other files. Only the first call counts.
+    /// Makes the allocator leave `bytes` of disk space free for other files. Later calls are
+    /// ignored.
     pub fn reserve_disk_space(&self, bytes: Arc<AtomicU64>) {
         self.reserved_bytes.get_or_init(|| bytes);
     }
@@ -112,7 +119,7 @@ impl SegmentAllocator {
         }
         let spare = Arc::clone(self);
         background::start("jeton-log-spare", move || spare.run_once())
-            .expect("it starts no thread");
+            .expect("a simulated task always starts");
     }
 
     /// Creates the requested segment as [`Self::run`] would, for simulations.
@@ -123,6 +130,7 @@ impl SegmentAllocator {
             return;
         };
         drop(state);
+
         let created = self.create(sequence);
         if self.record_result(&mut self.state.lock(), sequence, created) {
             self.wake();
@@ -141,10 +149,13 @@ impl SegmentAllocator {
             if let Some((_, file)) = state.ready.take_if(|(ready, _)| *ready == sequence) {
                 return Ok(file);
             }
+
+            // There is no thread to wait for, so create the segment here.
             if self.inline || self.is_simulated {
                 state.requested = None;
                 return self.create(sequence).map_err(|error| self.map_full_error(error));
             }
+
             if let Some(error) = &state.failed {
                 return Err(error.clone());
             }
@@ -155,8 +166,9 @@ impl SegmentAllocator {
         }
     }
 
-    /// Waits before the retry of a write to the live segment that found the disk full. Fails
-    /// instead if the log is closing or has no threads.
+    /// Waits for the retry interval after a write has failed on a full disk. Returns
+    /// [`LogError::Full`] if the writer must not retry, because the log is closing or has no
+    /// threads.
     pub fn wait_for_space(&self) -> Result<(), LogError> {
         let mut state = self.state.lock();
         self.set_full(true);
@@ -171,7 +183,8 @@ impl SegmentAllocator {
 
     /// Reports that a write succeeded after [`Self::wait_for_space`].
     pub fn found_space(&self) {
-        // While the next segment is being created, `run` determines whether the disk is full.
+        // If the next segment is still missing, leave the disk marked as full. `run` clears the
+        // flag once it has created that segment.
         let state = self.state.lock();
         if state.ready.is_some() || state.failed.is_some() {
             self.set_full(false);
@@ -185,8 +198,9 @@ impl SegmentAllocator {
             let cause: &dyn std::error::Error = error;
             tracing::warn!(cause, "the log can't continue in a new segment yet");
         });
+
         let mut state = self.state.lock();
-        // After a failure, `run` must retry, or `take` would wait forever.
+        // After a failure, ask the background thread to retry. Otherwise `take` would wait forever.
         state.requested = created.is_err().then_some(sequence);
         state.ready = created.ok().map(|file| (sequence, file));
         state.ready.is_some()
@@ -207,7 +221,7 @@ impl SegmentAllocator {
         self.full.load(Ordering::Acquire)
     }
 
-    /// From now on, a full disk is an error instead of a reason to wait.
+    /// Prepares for shutdown: from now on, calls fail on a full disk instead of waiting for space.
     pub fn close(&self) {
         self.state.lock().closing = true;
         self.changed.notify_all();
@@ -224,7 +238,8 @@ impl SegmentAllocator {
     pub fn run(&self) {
         let mut state = self.state.lock();
         loop {
-            // Prefer creation: removals are slow, and writes may be waiting for the next segment.
+            // Create before removing, if there is space: removals are slow, and writes may be
+            // waiting for the next segment.
             let creates_first = state.requested.is_some()
                 && !state.stop
                 && self.check_free_space().is_ok()
@@ -259,10 +274,10 @@ impl SegmentAllocator {
     ) -> bool {
         match created {
             Ok(file) => {
-                // Log at debug level: the caller of `full` alerts the operator if the disk stays
-                // full.
+                // Debug level is enough, because a higher layer alerts the operator if the disk
+                // stays full.
                 if self.set_full(false) {
-                    tracing::debug!(dir = %self.dir.display(), "the log has room again");
+                    tracing::debug!(dir = %self.dir.display(), "the log has disk space again");
                 }
                 state.ready = Some((sequence, file));
                 self.changed.notify_all();
@@ -271,7 +286,7 @@ impl SegmentAllocator {
             Err(error) if error.is_full() => {
                 if self.set_full(true) {
                     let cause: &dyn std::error::Error = &error;
-                    tracing::debug!(cause, "the disk is full: no room for the next segment");
+                    tracing::debug!(cause, "the disk is full: can't create the next segment");
                 }
                 state.requested.get_or_insert(sequence);
                 self.changed.notify_all();
@@ -302,12 +317,14 @@ impl SegmentAllocator {
         if error.is_full() { LogError::Full { dir: self.dir.clone() } } else { error }
     }
 
-    /// Removes one segment durably before the next one. After the first failure nothing more is
-    /// removed. So a crash leaves no gap, and a missing segment is always noticed.
+    /// Removes one segment, and fsyncs the directory. After the first failure, nothing more is
+    /// removed. Both rules keep the remaining segments consecutive even after a crash, so recovery
+    /// can treat any gap as a lost segment.
     fn remove_one(&self, sequence: u64) {
         if self.state.lock().removal_failed {
             return;
         }
+
         let path = segment::path(&self.dir, sequence);
         if let Err(error) = self.disk.discard(&path).and_then(|()| self.disk.sync_dir(&self.dir)) {
             self.state.lock().removal_failed = true;

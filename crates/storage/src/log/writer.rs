@@ -29,11 +29,12 @@ pub enum Op {
     Seal,
 }
 
-/// The live segment, and the end of its records.
+/// The segment that is being written, and the offset at which its records end.
 #[derive(Debug)]
 pub struct Tail {
     pub sequence: u64,
     pub file: SegmentFile,
+    /// Size of the segment file.
     pub bytes: usize,
     /// Offset of the next record. Everything before it is written.
     pub offset: usize,
@@ -48,9 +49,9 @@ pub struct Writer {
     buffer: Vec<u8>,
     /// Everything below this offset is synced.
     synced_to: usize,
-    /// Whether there are written or buffered records since the last sync.
+    /// Whether records have been written to the file since the last fsync.
     dirty: bool,
-    /// Whether a sync marker follows the last fsync.
+    /// Whether a record that reports the last fsync has already been written, or none is needed.
     has_sync_marker: bool,
     may_have_obsolete_segments: bool,
     metadata: LogMetadata,
@@ -127,7 +128,8 @@ impl Writer {
                 self.index.lock().purge(*index);
                 self.may_have_obsolete_segments = true;
             }
-            // Waiting for a segment could stop all writes for as long as the disk is full.
+            // Skip the switch if the next segment is not ready. Waiting for it could block all
+            // writes for as long as the disk is full.
             Op::Seal if !self.spare.is_ready() => {}
             Op::Seal => {
                 self.rotate()?;
@@ -137,7 +139,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes all written records durable. Only then are unneeded segments removed.
+    /// Writes the buffered records and fsyncs them. Then removes the segments that are no longer
+    /// needed, which is safe only once their purge is durable.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.flush_buffer()?;
         if self.dirty {
@@ -150,6 +153,7 @@ impl Writer {
             self.dirty = false;
             self.has_sync_marker = false;
         }
+
         if std::mem::take(&mut self.may_have_obsolete_segments) {
             let obsolete = self.index.lock().remove_unneeded();
             self.spare.remove(obsolete);
@@ -160,9 +164,11 @@ impl Writer {
     /// Appends a sync marker, without an fsync. Once the marker is on disk, corruption of the last
     /// batch can't be mistaken for a torn write.
     pub fn write_sync_marker(&mut self) -> Result<(), LogError> {
+        // The marker is skipped unless both it and the final `Seal` record fit.
         if self.has_sync_marker || self.end() + 2 * record::HEADER_BYTES > self.tail.bytes {
             return Ok(());
         }
+
         self.push(Kind::Synced, 0, &[]);
         self.has_sync_marker = true;
         self.flush_buffer()
@@ -173,13 +179,15 @@ impl Writer {
         self.tail.bytes.saturating_sub(self.end() + record::HEADER_BYTES) as u64
     }
 
+    /// Returns the offset at which the records end, including the buffered ones.
     fn end(&self) -> usize {
         self.tail.offset + self.buffer.len()
     }
 
-    /// Adds one record and returns its offset. If it does not fit, the next segment becomes live
-    /// first.
+    /// Buffers one record, and returns its offset. Switches to the next segment first if the record
+    /// doesn't fit into the current one.
     fn put(&mut self, kind: Kind, index: u64, payload: &[u8]) -> Result<u32, LogError> {
+        // Always leave space for the final `Seal` record.
         let needed = record::size(self.tail.file.stored_bytes(payload)) + record::HEADER_BYTES;
         if self.end() + needed > self.tail.bytes {
             self.rotate()?;
@@ -187,6 +195,7 @@ impl Writer {
         Ok(self.push(kind, index, payload))
     }
 
+    /// Buffers one record without checking that it fits, and returns its offset.
     fn push(&mut self, kind: Kind, index: u64, payload: &[u8]) -> u32 {
         let offset = self.end();
         let sealed = self.tail.file.seal(kind, index, payload, self.tail.crc);
@@ -200,15 +209,18 @@ impl Writer {
         if self.buffer.is_empty() {
             return Ok(());
         }
+
         let offset = self.tail.offset as u64;
         let mut waited = false;
         let end = self.end();
+
         // Pad a write that starts a new page with zeros to the page's end. A partial write would
         // make the kernel read the page first if it is no longer cached.
         let padded = end.next_multiple_of(PAGE_BYTES).min(self.tail.bytes);
         if padded > end.max(self.tail.offset.next_multiple_of(PAGE_BYTES)) {
             self.buffer.resize(padded - self.tail.offset, 0);
         }
+
         while let Err(error) = self.tail.file.write_at(&self.buffer, offset) {
             let path = segment::path(&self.dir, self.tail.sequence);
             let error = LogError::io("write", &path)(error);
@@ -223,6 +235,7 @@ impl Writer {
         if waited {
             self.spare.found_space();
         }
+
         self.bytes += (end - self.tail.offset) as u64;
         self.tail.offset = end;
         self.buffer.clear();
@@ -230,28 +243,33 @@ impl Writer {
         Ok(())
     }
 
-    /// Switches to a new segment if the live one uses outdated encryption. If the disk is too full
-    /// for that, the live segment stays in use until it is full.
+    /// Switches to a new segment if the current one doesn't use the configured encryption. If the
+    /// disk is too full for a new segment, the log keeps using the current one until that fills up.
     pub fn rotate_if_outdated(&mut self) -> Result<(), LogError> {
         if !self.tail.file.outdated || !self.spare.create_now(self.tail.sequence + 1) {
             return Ok(());
         }
+
         self.rotate()?;
         // Make `sync` remove the segments without entries once the new segment is durable.
         self.may_have_obsolete_segments = true;
         self.sync()
     }
 
-    /// Seals the live segment and continues in the next one. The next segment is durable before the
-    /// seal is written. The old one is synced before anything is written to the new one.
+    /// Ends the current segment with a `Seal` record, and continues in the next segment.
+    ///
+    /// Recovery relies on this order: the next segment is durable before the `Seal` record is
+    /// written, and the old segment is fsynced before the new one gets a record.
     fn rotate(&mut self) -> Result<(), LogError> {
         let sequence = self.tail.sequence + 1;
         let file = self.spare.take(sequence)?;
         let path = segment::path(&self.dir, sequence);
         let bytes = file.len().map_err(LogError::io("measure", &path))?;
+
         self.push(Kind::Seal, self.metadata.next, &[]);
         self.index.lock().set_end(self.end() as u32);
         self.sync()?;
+
         self.index.lock().add_segment(sequence, file.clone(), self.metadata.next);
         let crc = self.tail.crc;
         self.tail =
@@ -262,8 +280,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts a segment with a summary of all earlier ones. So those can be removed later without
-    /// copying anything.
+    /// Writes the log's current metadata at the start of a new segment, so that earlier segments
+    /// can later be removed without copying anything out of them.
     fn begin_segment(&mut self) {
         let metadata = self.metadata.clone();
         self.push(Kind::Begin, metadata.next, &metadata.first.to_le_bytes());

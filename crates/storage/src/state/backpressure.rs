@@ -1,5 +1,6 @@
-//! Back-pressure between the writer and checkpoints: the overlays' size, whether a checkpoint is
-//! due, and whether the store stopped.
+//! Backpressure between the writer and the checkpointer. The writer blocks while the overlays,
+//! which hold the writes since the last checkpoint, take too much memory. The checkpointer sleeps
+//! until a checkpoint is due.
 
 use std::time::Duration;
 
@@ -9,9 +10,9 @@ use super::error::StateError;
 
 #[derive(Debug, Default)]
 struct GateState {
-    /// Memory of both overlays.
+    /// Memory of the overlay that receives writes, plus that of the overlay being checkpointed.
     bytes: usize,
-    /// A checkpoint is due because of the active overlay.
+    /// Whether enough writes have accumulated for a checkpoint.
     due: bool,
     /// The error that stopped the store.
     stopped: Option<String>,
@@ -28,6 +29,7 @@ impl GateState {
     }
 }
 
+/// The shared state on which the writer and the checkpointer wait for each other.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     state: Mutex<GateState>,
@@ -39,8 +41,8 @@ impl Gate {
         self.state.lock().bytes
     }
 
-    /// Whether a checkpoint is due. This includes a retry after a full disk, however few writes
-    /// came since.
+    /// Returns whether a checkpoint is due. After a checkpoint has failed on a full disk, its retry
+    /// is always due, even without new writes.
     pub(super) fn due(&self) -> bool {
         let state = self.state.lock();
         state.due || state.disk_full
@@ -57,13 +59,15 @@ impl Gate {
         }
     }
 
-    /// Stops all writes forever.
+    /// Stops the store because of `error`: waiting and later writers fail with it. Only the first
+    /// error is kept.
     pub(super) fn stop(&self, error: &StateError) {
         let mut state = self.state.lock();
         state.stopped.get_or_insert_with(|| jeton_core::text::error_chain(error));
         self.changed.notify_all();
     }
 
+    /// Fails if an earlier error has stopped the store.
     pub(super) fn check(&self) -> Result<(), StateError> {
         self.state.lock().check()
     }
@@ -83,7 +87,8 @@ impl Gate {
     }
 
     /// Blocks until the overlays take less than `bytes_max`. While the disk is full, the limit is
-    /// twice as high, because entries committed before the node noticed it must still be applied.
+    /// doubled: the node must still apply the entries that were committed before it noticed the
+    /// full disk.
     pub(super) fn wait_below(&self, bytes_max: usize) -> Result<(), StateError> {
         let mut state = self.state.lock();
         while state.bytes >= bytes_max << u32::from(state.disk_full) && state.stopped.is_none() {
@@ -98,13 +103,15 @@ impl Gate {
         self.wait_once(timeout, |state| !state.due && !state.disk_full);
     }
 
-    /// Blocks until the gate is notified or `timeout` expires. On a full disk, retrying after each
-    /// new entry pays off: the more changes accumulate, the more disk space a checkpoint needs.
+    /// Blocks until the gate's state changes or `timeout` expires.
+    ///
+    /// The checkpointer waits here on a full disk, and so retries after each new entry. Retrying
+    /// early matters, because a checkpoint needs more disk space the more changes accumulate.
     pub(super) fn wait_for_change(&self, timeout: Duration) {
         self.wait_once(timeout, |_| true);
     }
 
-    /// Whether [`Gate::wait_below`] returns at once, and no checkpoint is due.
+    /// Returns whether a writer can proceed without blocking, and no checkpoint is due.
     pub(super) fn is_open(&self, bytes_max: usize) -> bool {
         let state = self.state.lock();
         state.bytes < bytes_max && !state.due && !state.disk_full && state.stopped.is_none()

@@ -1,5 +1,6 @@
-//! Backup files: the rows of a base file that may leave the cluster. They have the same format as a
-//! base, but another magic and their own header.
+//! Writes and reads backup files. A backup holds the rows of a base file, except for data that must
+//! not leave the cluster. It has the format of a base file, with different magic bytes and its own
+//! header.
 //!
 //! | after the step | a crash leaves | then |
 //! |---|---|---|
@@ -42,8 +43,8 @@ impl BackupReader {
         Ok(Self { reader: Reader::from_file(file, path, Kind::Backup)? })
     }
 
-    /// The marker of the file. Its opaque part is the backup's header, and its digest covers the
-    /// rows in the file.
+    /// Returns the metadata at the start of the file. Its `opaque` field holds the backup's header,
+    /// and its digest covers the rows in the file.
     #[must_use]
     pub fn marker(&self) -> &Marker {
         &self.reader.head().marker
@@ -58,9 +59,11 @@ impl BackupReader {
     }
 }
 
-/// Writes the rows of a base, filtered by `strip`, to a backup at `path`. `header` receives the
-/// base's marker and the row count. Returns the open file and its length. The file is already
-/// unlinked, so it disappears with its last reader.
+/// Writes the rows of the base file `base`, filtered by `filter`, to a backup at `path`. `header`
+/// builds the backup's header from the base's metadata and the row count.
+///
+/// Returns the open file and its length. The file is already unlinked, so its space is freed when
+/// the last handle is dropped.
 ///
 /// # Errors
 /// [`StateError`] if the base can't be read, a row is invalid, or the disk is full.
@@ -73,15 +76,20 @@ pub fn write_backup(
 ) -> Result<(Arc<dyn DiskFile>, u64), StateError> {
     let mut digest = 0_u128;
     let mut rows = 0_u64;
+
     // Open both readers before any slow work: a newer base may unlink this file.
     let digest_reader = BaseReader::open(disk, base)?;
     let copy_reader = BaseReader::open(disk, base)?;
+
+    // First pass: compute the digest and the row count, which the header needs.
     let marker = digest_reader.marker().clone();
     for_each_row(digest_reader, base, strip, &mut |key, value| {
         digest = digest.wrapping_add(row_digest(key, value));
         rows += 1;
         Ok(())
     })?;
+
+    // Second pass: write the header and the rows.
     let opaque = header(&marker, rows)?;
     let head =
         Head { marker: Marker { index: marker.index, rows: digest, opaque }, previous: None };
@@ -93,12 +101,14 @@ pub fn write_backup(
         return Err(error);
     }
     let bytes = writer.finish()?;
+
+    // Unlink the file even if opening it has failed.
     let file = disk.open(path).map_err(disk_error("open", path));
     remove(disk, path)?;
     Ok((file?, bytes))
 }
 
-/// Calls `visit` with every row that `strip` keeps.
+/// Calls `visit` with every row that `filter` keeps.
 fn for_each_row(
     mut reader: BaseReader,
     base: &Path,
@@ -119,7 +129,8 @@ fn for_each_row(
     Ok(())
 }
 
-/// Writes the rows of a backup to a base file at `path`, with the caller's marker.
+/// Writes the rows of a backup to a base file at `path`. `marker` supplies the new base's log index
+/// and digest.
 ///
 /// # Errors
 /// [`StateError`] if the backup can't be read or is damaged, or the disk is full.

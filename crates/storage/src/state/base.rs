@@ -1,10 +1,12 @@
 //! Base files: snapshots of the whole state at one index, sorted by key, compressed and
 //! checksummed.
 //!
-//! Reads use the base file for rows that are not in memory. Followers receive it, and backups are
-//! made from it. A new base is built from the last one and the redo files since, so it needs no
-//! lock and no copy of the rows in memory. Unchanged frames are copied as they are. The digests of
-//! all rows must match the sum that the state machine counted.
+//! Reads use the base file for rows that are not in memory. Followers receive it as a snapshot, and
+//! backups are made from it.
+//!
+//! A new base is built from the previous base and the later redo files, so the build needs no lock
+//! and no copy of the rows in memory. Unchanged frames (compressed blocks of rows) are copied
+//! verbatim. The sum of all row digests must equal the sum that the state machine has maintained.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use crate::disk::{Disk, tmp_path};
 /// A base file on this node's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BaseInfo {
-    /// The marker of the state in the file.
+    /// The log index and digest of the state in the file.
     pub marker: Marker,
     /// Path of the file. A newer base replaces it, but readers that have opened it can continue.
     pub path: PathBuf,
@@ -55,7 +57,7 @@ impl BaseReader {
         Ok(Self { reader: Reader::open(disk, path, Kind::Base)? })
     }
 
-    /// The marker of the state in the file.
+    /// Returns the log index and digest of the state in the file.
     #[must_use]
     pub fn marker(&self) -> &Marker {
         &self.reader.head().marker
@@ -69,8 +71,8 @@ impl BaseReader {
         self.reader.next_page()
     }
 
-    /// Reads a whole base file and compares its rows' digest with the marker's. Returns the number
-    /// of rows.
+    /// Reads a whole base file, and checks the digest of its rows against the one in its header.
+    /// Returns the number of rows.
     ///
     /// # Errors
     /// [`StateError`] if it can't be read, or is damaged.
@@ -84,6 +86,7 @@ impl BaseReader {
                 rows += 1;
             }
         }
+
         reader.marker().check(sum)?;
         Ok(rows)
     }
@@ -94,8 +97,8 @@ pub(super) fn info(disk: &dyn Disk, path: &Path) -> Result<BaseInfo, StateError>
     Ok(BaseInfo::from_reader(&Reader::open(disk, path, Kind::Base)?))
 }
 
-/// Writes the base at `marker` by merging an older base with later changes. Calls `should_continue`
-/// for each frame, and aborts with `None` if that returns false.
+/// Writes a new base file for the state at `marker`, by merging the base `older` with `changes`.
+/// Calls `should_continue` before each frame, and returns `None` if that aborts the build.
 pub(super) fn write(
     disk: &dyn Disk,
     dir: &Path,
@@ -116,8 +119,8 @@ pub(super) fn write(
     }
 }
 
-/// Writes the base at `marker` by merging pages of rows with later changes. An empty page ends the
-/// input.
+/// Writes a new base file for the state at `marker`, by merging the sorted rows from `next_page`
+/// with `changes`. An empty page marks the end of the rows.
 pub(super) fn write_pages(
     disk: &dyn Disk,
     dir: &Path,
@@ -130,6 +133,8 @@ pub(super) fn write_pages(
     while let page @ [_, ..] = &next_page()?[..] {
         builder.merge(page.iter().map(|(key, value)| (&key[..], &value[..])), &mut changes)?;
     }
+
+    // Merging with an empty base writes the changes that sort after the last row.
     builder.write(&Frames::default(), &mut changes, &|| Ok(true))?;
     builder.finish(&path, marker).map(drop)
 }
@@ -151,12 +156,14 @@ impl<'d> BaseBuilder<'d> {
         })
     }
 
-    /// Finishes the file, if the digest of its rows is correct.
+    /// Completes the file if the digest of its rows matches `marker`. Otherwise removes it and
+    /// fails.
     fn finish(self, path: &Path, marker: &Marker) -> Result<Frames, StateError> {
         if let Err(error) = marker.check(frames::digest(&self.frames)) {
             self.writer.abandon()?;
             return Err(error);
         }
+
         let file = Arc::clone(self.writer.file());
         let bytes = self.writer.finish()?;
         let info = BaseInfo { marker: marker.clone(), path: path.to_owned(), bytes };
@@ -175,6 +182,8 @@ impl<'d> BaseBuilder<'d> {
             if !should_continue()? {
                 return Ok(false);
             }
+
+            // Copy an unchanged frame verbatim, unless rows are pending or its size is unsuitable.
             let frame = &frames[slot];
             let end = frames.end(slot);
             let changed = changes.peek().is_some_and(|(key, _)| end.is_none_or(|end| key < end));
@@ -185,13 +194,17 @@ impl<'d> BaseBuilder<'d> {
                 self.frames.insert(frames.lower_bound(slot).into(), Frame::new(summary));
                 continue;
             }
+
+            // Otherwise decode the frame, and merge the changes in its key range.
             self.merge(base_rows(&older.payload(slot)?)?.into_iter(), changes)?;
             self.push_changes(changes, end)?;
-            // Close the frame here, so that the following frames can be copied as they are.
+            // End the new frame at the old frame's boundary if it is at least half full, so that
+            // the following unchanged frames can be copied verbatim.
             if self.writer.open_bytes() >= BASE_FRAME_BYTES / 2 {
                 self.close_frame()?;
             }
         }
+
         self.push_changes(changes, None)?;
         self.close_frame()?;
         Ok(true)
@@ -204,6 +217,7 @@ impl<'d> BaseBuilder<'d> {
         changes: &mut RedoFiles<'_>,
     ) -> Result<(), StateError> {
         for (key, value) in old_rows {
+            // Skip an old row if a change replaces or deletes it.
             if !self.push_changes(changes, Some(key))? {
                 self.push(key, value)?;
             }
@@ -221,6 +235,7 @@ impl<'d> BaseBuilder<'d> {
             if let Some(order) = end.map(|end| key.cmp(end)).filter(|order| order.is_ge()) {
                 return Ok(order.is_eq());
             }
+            // A change without a value is a deletion, which writes nothing.
             value.map_or(Ok(()), |value| self.push(key, value))?;
             changes.advance()?;
         }

@@ -7,8 +7,9 @@
 //!   row     first key → offset u64 ‖ stored u32 ‖ raw u32 ‖ rows u64 ‖ digest u128 ‖ filter
 //! ```
 //!
-//! An index holds no data of its own. If it is missing, corrupt or belongs to another base, startup
-//! reads the whole base. So it is written after its base, and may be removed at any time:
+//! An index contains only data that is derived from its base. If it is missing, corrupt or belongs
+//! to another base, startup reads the whole base instead. So the index is written after its base,
+//! and may be removed at any time:
 //!
 //! | after the step | a crash leaves | opening then |
 //! |---|---|---|
@@ -17,7 +18,8 @@
 //! | rename it, sync the directory | the index | uses it |
 //!
 //! After starting from an index, the node verifies the base's frames incrementally. Any reader that
-//! finds corruption removes the index, so that the next start finds it too and rebuilds the state.
+//! detects corruption removes the index. The next start then reads the whole base, detects the
+//! corruption too, and rebuilds the state.
 
 use std::sync::Arc;
 
@@ -35,7 +37,8 @@ use super::row_file::{FrameLocation, Head, Kind, Reader, Writer, disk_error};
 use super::{Location, State};
 use crate::disk::check_free_space;
 
-/// Bytes of a row's value before its filter.
+/// Size of an index row's fixed fields, which precede the Bloom filter: offset, stored size, raw
+/// size, row count and digest.
 const FIXED_BYTES: usize = 8 + 4 + 4 + 8 + 16;
 /// Bytes of a base file that one maintenance step verifies.
 const VERIFY_STEP_BYTES: usize = 32 << 20;
@@ -76,7 +79,8 @@ impl State {
     }
 }
 
-/// Returns the index header that identifies exactly this base file.
+/// Builds the header of the index for `base`. It includes the base's last frame, which has a
+/// checksum of all other frames, so it matches only this exact file.
 fn index_header(base: &Reader) -> Result<Head, StateError> {
     let marker = Marker { opaque: base.last_frame()?, ..base.head().marker };
     Ok(Head { marker, previous: None })
@@ -85,9 +89,12 @@ fn index_header(base: &Reader) -> Result<Head, StateError> {
 fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), StateError> {
     let disk = location.disk.as_ref();
     let path = index_path(&location.dir, info.marker.index);
-    // An index has about a fifteenth of its base's size. The next base must still fit.
+
+    // Require 9/8 of the base's size: 1/8 for the index, which takes about 1/15, and the rest so
+    // that the next base still fits.
     check_free_space(disk, &location.dir, info.bytes / 8 * 9)
         .map_err(disk_error("write", &path))?;
+
     let head = index_header(&Reader::open(disk, &info.path, Kind::Base)?)?;
     let mut writer = Writer::create(disk, &path, Kind::Index, &head)?;
     let frames = base.frames();
@@ -98,11 +105,12 @@ fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), Stat
         }
     }
     writer.finish()?;
+
     base.set_index_file(Arc::clone(&location.disk), path);
     Ok(())
 }
 
-/// Opens the base at `index` by its index file, without reading its rows.
+/// Opens the base file at log index `index` using its index file, without reading its rows.
 pub(super) fn read(location: &Location, index: u64) -> Result<Frames, StateError> {
     let disk = location.disk.as_ref();
     let path = index_path(&location.dir, index);
@@ -111,13 +119,15 @@ pub(super) fn read(location: &Location, index: u64) -> Result<Frames, StateError
     if *reader.head() != index_header(&base)? {
         return Err(StateError::Damaged { path, reason: "it belongs to another base file".into() });
     }
+
     let mut frames = Directory::default();
     while let Some(page) = reader.next_page()? {
         for (first_key, value) in page {
-            let summary = decode(value).ok_or(RowsError::Damaged("a row of an index is short"))?;
+            let summary = decode(value).ok_or(RowsError::Damaged("an index row is truncated"))?;
             frames.insert(first_key[..].into(), Frame::new(summary));
         }
     }
+
     let frames = Frames::from_reader(&base, frames)?.unchecked();
     frames.set_index_file(Arc::clone(&location.disk), path);
     Ok(frames)
@@ -135,8 +145,10 @@ fn encode(FrameSummary { location, rows, digest, keys }: &FrameSummary) -> Vec<u
 }
 
 fn decode(mut value: Bytes) -> Option<FrameSummary> {
+    // The filter must consist of one or more whole 64-bit words.
     let (words @ [_, ..], []) = value.get(FIXED_BYTES..)?.as_chunks() else { return None };
     let keys = Filter::from_words(words.iter().map(|word| u64::from_be_bytes(*word)).collect());
+
     let offset = value.get_u64();
     let stored = value.get_u32() as usize;
     let raw = value.get_u32() as usize;
@@ -151,7 +163,8 @@ mod tests {
     use super::*;
     use crate::state::filter::hash;
 
-    /// Golden bytes: if the meaning of a stored filter changed, existing rows would appear absent.
+    /// Pins the stored bytes. If a release interpreted stored Bloom filters differently, lookups
+    /// would miss rows that exist.
     #[test]
     fn frame_summary_encoding_is_stable() {
         let hashes: Vec<_> = (0..6).map(|key| hash(&[key])).collect();
@@ -161,6 +174,7 @@ mod tests {
         let golden = "\
             00000000000000010000000200000003000000000000000600000000000000000000000000000005\
             8104a0004a000000a808581e08080000";
+
         let encoded = Bytes::from(encode(&summary));
         assert_eq!(hex::encode(&encoded), golden);
         assert_eq!(decode(encoded.slice(..FIXED_BYTES)), None);

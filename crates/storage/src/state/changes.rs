@@ -24,14 +24,17 @@ static SINGLE_BYTE_VALUES: [u8; 256] = {
     all
 };
 
-/// Row budget of a non-blocking entry, which amounts to a few milliseconds of work.
+/// Maximum number of rows that a log entry may read when it is applied on a thread that must not
+/// block. Reading them takes a few milliseconds.
 const NONBLOCKING_ROWS_MAX: usize = 1_000;
 
-/// How long [`Changes::try_commit`] waits for readers. In-memory reads finish sooner.
+/// Timeout for [`Changes::try_commit`] to get the write lock. It is long enough for readers of
+/// in-memory rows to finish.
 const COMMIT_LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 
-/// The reads and writes of one entry. Its reads include its own writes. Other readers see the
-/// writes only after [`Changes::commit`]; dropping this without a commit discards them.
+/// A transaction that applies one log entry to the state. Its reads see its own writes. Other
+/// readers see the writes only after [`Changes::commit`]; dropping it without a commit discards
+/// them.
 pub struct Changes {
     state: State,
     writes: Writes,
@@ -52,7 +55,8 @@ impl Changes {
         self.rows_left.as_ref().is_some_and(|left| left.get() == 0)
     }
 
-    /// Reads at most `rows_max` rows, and charges them to the row budget.
+    /// Calls `read` for at most `rows_max` rows. In non-blocking mode, it reads only from memory,
+    /// and subtracts the number of rows that `count` reports from the row budget.
     fn read<T>(
         &self,
         rows_max: usize,
@@ -62,11 +66,14 @@ impl Changes {
         let Some(rows_left) = &self.rows_left else {
             return read(&self.state.layers(), rows_max, ReadMode::Disk).map_err(tables_error);
         };
-        // `take` leaves the budget at 0 if the read fails.
+
+        // `take` sets the budget to 0. If the read fails, it stays 0, and `would_block` reports
+        // that.
         let left = rows_left.take();
         let layers = self.state.inner.layers.try_read().ok_or(RowsError::WouldBlock);
         let found = layers.and_then(|layers| read(&layers, rows_max.min(left), ReadMode::Memory));
         let found = found.map_err(tables_error)?;
+
         // Looking up an absent row costs as much as reading one.
         rows_left.set(left.saturating_sub(count(&found).max(1)));
         if self.would_block() { Err(tables_error(RowsError::WouldBlock)) } else { Ok(found) }
@@ -75,7 +82,8 @@ impl Changes {
     /// Publishes the entry's writes to all readers at once.
     ///
     /// # Panics
-    /// If `marker` is not ahead of the state's, because an entry would then be applied twice.
+    /// If the log index in `marker` is not greater than the state's, because an entry would then be
+    /// applied twice.
     pub fn commit(mut self, marker: Marker) {
         let writes = std::mem::take(&mut self.writes);
         self.state.merge(self.state.inner.layers.write(), writes, marker);
@@ -85,7 +93,7 @@ impl Changes {
     /// long. In that case, discards the writes and returns `false`.
     ///
     /// # Panics
-    /// If `marker` is not ahead of the state's marker.
+    /// If the log index in `marker` is not greater than the state's.
     #[must_use]
     pub fn try_commit(mut self, marker: Marker) -> bool {
         let writes = std::mem::take(&mut self.writes);
@@ -175,9 +183,12 @@ mod tests {
             let found = changes.scan(&row(0).0, &row(u64::MAX).0, rows);
             found.map(|found| found.len()).ok()
         };
+
         let nonblocking = state.try_begin().unwrap();
         assert_eq!((scan(&nonblocking, 500), nonblocking.would_block()), (Some(500), false));
         assert_eq!((scan(&nonblocking, 2_000), nonblocking.would_block()), (None, true));
+
+        // A blocking entry has no budget.
         drop(nonblocking);
         assert_eq!(scan(&state.begin().unwrap(), 2_000), Some(2_000));
     }
@@ -196,10 +207,13 @@ mod tests {
             failed
         };
         let number = (0..8_000).find(on_disk).expect("most rows are only on disk");
+
+        // A blocking read loads the row into memory.
         let (key, value) = row(number);
         assert_eq!(state.view().get(&key).unwrap().unwrap(), value);
-        assert!(!on_disk(&number), "it was read");
+        assert!(!on_disk(&number), "the row is cached now");
 
+        // `try_commit` gives up while a reader holds the lock, and succeeds afterwards.
         let (new, value) = row(9_000);
         let write = || {
             let mut changes = state.try_begin().unwrap();
@@ -207,7 +221,7 @@ mod tests {
             changes
         };
         let reader = state.view();
-        assert!(!write().try_commit(marker(2, rows)), "a reader is in the way");
+        assert!(!write().try_commit(marker(2, rows)), "a reader holds the lock");
         assert_eq!(reader.get(&new).unwrap(), None);
         drop(reader);
         assert_eq!(state.view().get(&new).unwrap(), None, "nothing was written");

@@ -1,5 +1,6 @@
-//! Checkpoints write an overlay to a redo file. Base files are built from the redo files of many
-//! checkpoints. The parent module lists what a crash leaves at each step.
+//! A checkpoint writes the overlay, which holds the recent writes, to a redo file. Base files are
+//! built from the redo files of many checkpoints. The parent module lists what a crash leaves at
+//! each step.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -22,25 +23,29 @@ pub type WaitForLog<'l> = &'l dyn Fn(u64) -> Result<(), Box<dyn Error + Send + S
 /// From this value of [`State::base_due_percent`] on, a base build is neither delayed nor
 /// throttled.
 pub const OVERDUE_PERCENT: usize = 140;
-/// A new base is due when cold changes reach the base's uncompressed size divided by this, but not
-/// before [`COLD_BYTES_MIN`].
+/// A new base is due when the changes that it would evict from memory (cold rows and removals)
+/// reach the base's uncompressed size divided by this, but at least [`COLD_BYTES_MIN`].
 const COLD_BYTES_DIVISOR: usize = 6;
 const COLD_BYTES_MIN: usize = 48 << 20;
 /// A new base is due when the redo files reach the base's uncompressed size, clamped to this range.
 /// The upper bound keeps startup fast.
 const REDO_BYTES_RANGE: (usize, usize) = (256 << 20, 768 << 20);
-/// Redo files may always grow to the base's size divided by this. Otherwise write amplification
-/// would grow with the state.
+/// For a very large base, the limit for redo files is the base's uncompressed size divided by this,
+/// even beyond [`REDO_BYTES_RANGE`]. With a fixed limit, write amplification would grow with the
+/// size of the state.
 const REDO_BYTES_DIVISOR: usize = 8;
-/// Memory budgeted per redo file, which limits their number: a base build holds one frame of each.
+/// The memory budget divided by this limits the number of redo files, because a base build keeps
+/// one frame of each redo file in memory.
 const MEMORY_PER_REDO_FILE: usize = 1 << 20;
 
 impl State {
-    /// Makes the current state durable and frees the overlay. Returns the marker of the state on
-    /// disk; `None` if no entry was ever applied.
+    /// Writes the changes since the last checkpoint to a redo file, and frees their overlay.
+    /// Returns the log index and digest of the state on disk, or `None` if no entry was ever
+    /// applied.
     ///
-    /// `synced` must block until the log is durable up to the index: the state on disk must never
-    /// be ahead of the log. Readers and the writer continue meanwhile.
+    /// `wait_for_log` must block until the log is durable up to the given index, because the state
+    /// on disk must never be ahead of the log. Readers and the writer continue during the
+    /// checkpoint.
     ///
     /// # Errors
     /// If the disk is full ([`StateError::is_disk_full`]), nothing is lost and the caller may try
@@ -48,19 +53,24 @@ impl State {
     pub fn checkpoint(&self, synced: WaitForLog<'_>) -> Result<Option<Marker>, StateError> {
         let mut durable = self.inner.durable.lock();
         self.inner.gate.check()?;
+
         let Some(mut frozen) = self.freeze(durable.as_ref()) else {
-            // An installed base may have replaced the changes that didn't fit on the disk.
+            // Nothing needs to be written. Clear an earlier disk-full condition: a base from
+            // another node may have replaced the changes that didn't fit.
             self.inner.gate.set_disk_full(false);
             return Ok(durable.clone());
         };
+
         let previous = durable.as_ref().map(|marker| marker.index);
         let written = self.write_redo(previous, &frozen, synced);
         let full = written.as_ref().is_err_and(|error| error.is_disk_full());
-        // Log at debug level: the caller of `disk_full` alerts the operator if the disk stays full.
+        // Debug level is enough, because a higher layer alerts the operator if the disk stays full.
         if self.inner.gate.set_disk_full(full) {
-            tracing::debug!(full, "the disk has no room for checkpoints, or has it again");
+            tracing::debug!(full, "the disk-full status of checkpoints has changed");
         }
         let bytes = written.map_err(|error| self.stop_on_error(error))?;
+
+        // The redo file is durable: advance the checkpoint, and free the overlay.
         self.checkpoint_sled(&frozen);
         *durable = Some(frozen.marker.clone());
         self.inner.checkpointed.store(frozen.marker.index, Ordering::Release);
@@ -70,13 +80,17 @@ impl State {
         Ok(durable.clone())
     }
 
-    /// Returns whether a new base should be built: enough has changed to save memory and startup
-    /// time, the current base is the node's only copy, or some files use outdated encryption.
+    /// Returns whether a new base file should be built. That is the case if:
+    ///
+    /// - so much has changed that a new base would save memory and startup time;
+    /// - the node has no older files to fall back on if the current base is corrupt; or
+    /// - some files use outdated encryption.
     #[must_use]
     pub fn wants_base(&self) -> bool {
         if self.inner.has_outdated_encryption.load(Ordering::Acquire) {
             return true;
         }
+
         let layers = self.layers();
         let base_index = layers.base().info().map(|info| info.marker.index);
         if layers.marker().map(|marker| marker.index) <= base_index {
@@ -86,7 +100,7 @@ impl State {
         self.base_due_percent() >= 100 || self.inner.base_is_only_copy.load(Ordering::Acquire)
     }
 
-    /// Returns the changes since the last base as a percentage of the threshold for a new base.
+    /// Returns how close the next base file is to being due, as a percentage. At 100, it is due.
     #[must_use]
     pub fn base_due_percent(&self) -> usize {
         let layers = self.layers();
@@ -94,6 +108,9 @@ impl State {
         let changes = layers.changes();
         let redo = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
         let memory = self.inner.options.memory_bytes;
+
+        // Take the highest of four ratios: the size of the cold changes, the memory of all changes,
+        // the number of redo files, and their total size.
         let percent = |bytes: usize, limit: usize| bytes * 100 / limit.max(1);
         percent(changes.cold_bytes, (raw / COLD_BYTES_DIVISOR).max(COLD_BYTES_MIN))
             .max(percent(changes.bytes, memory / 4))
@@ -126,9 +143,9 @@ impl State {
     /// continue.
     ///
     /// # Errors
-    /// [`StateError::Digest`] if the rows are not correct. The node must then be restarted, which
-    /// rebuilds them from files. Every error stops the store, except a full disk
-    /// ([`StateError::is_disk_full`]), which is detected before anything is written.
+    /// [`StateError::Digest`] if the rows don't match their digest. The node must then be
+    /// restarted, which rebuilds the rows from files. Every error stops the store, except a full
+    /// disk ([`StateError::is_disk_full`]), which is detected before anything is written.
     pub fn build_base(&self) -> Result<Option<BaseInfo>, StateError> {
         let _building = self.inner.building.lock();
         self.inner.gate.check()?;
@@ -139,18 +156,20 @@ impl State {
         Ok(self.base().filter(|_| is_built))
     }
 
-    /// Checks that the next base fits on the disk. If it only fits without the older base and its
-    /// redo files, those are deleted: the next base frees space, and without it the disk would stay
-    /// full.
+    /// Checks that the next base fits on the disk, and deletes the previous base and its redo files
+    /// if that makes it fit. Giving up this fallback is necessary: only a new base lets the node
+    /// delete other files, so the disk would otherwise stay full.
     fn ensure_free_space(&self) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
         let needed = next_base_bytes(&self.layers());
+
         let Err(full) = disk::check_free_space(disk, dir, needed) else { return Ok(()) };
         let bytes = self.inner.fallback_bytes.load(Ordering::Acquire);
         if bytes == 0 || disk::check_free_space(disk, dir, needed.saturating_sub(bytes)).is_err() {
             return Err(disk_error("write the next base file in", dir)(full));
         }
+
         tracing::debug!(bytes, "the disk is nearly full: the older base file is deleted");
         self.remove_fallback()?;
         self.measure_files()
@@ -166,6 +185,7 @@ impl State {
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
         self.check_rest_of_base().map_err(|error| self.stop_on_error(error))?;
+
         for (path, _) in self.fallback_files()? {
             self.inner.base_is_only_copy.store(true, Ordering::Release);
             files::remove(disk, &path)?;
@@ -185,7 +205,8 @@ impl State {
         Ok(())
     }
 
-    /// Verifies the unread rest of the base, which is required before it becomes the only copy.
+    /// Verifies the frames of the base that have not been checked since startup. This must succeed
+    /// before the older files are removed, because they are needed to recover from a corrupt base.
     fn check_rest_of_base(&self) -> Result<(), StateError> {
         let base = self.layers().base();
         Ok(base.check_next(usize::MAX)?)
@@ -201,6 +222,7 @@ impl State {
     pub(super) fn measure_files(&self) -> Result<(), StateError> {
         let bytes = self.fallback_files()?.iter().map(|(_, bytes)| bytes).sum();
         self.inner.fallback_bytes.store(bytes, Ordering::Release);
+
         let location = &self.inner.location;
         let base = self.base().map(|base| base.marker.index);
         let bytes = files::redo_bytes(location.disk.as_ref(), &location.dir, base)?;
@@ -208,15 +230,18 @@ impl State {
         Ok(())
     }
 
-    /// Builds one base, from the last one and the redo files that lead to the last checkpoint.
+    /// Builds a new base from the current base and the redo files up to the last checkpoint.
+    /// Returns `false` if there is no checkpoint, or if an install has aborted the build.
     fn build(&self) -> Result<bool, StateError> {
         self.ensure_free_space()?;
+        // Hold `durable`, so that no checkpoint completes while these values are read.
         let (marker, checkpointed, rows) = {
             let durable = self.inner.durable.lock();
             let Some(marker) = durable.clone() else { return Ok(false) };
             let layers = self.layers();
             (marker, layers.checkpointed(), Arc::clone(layers.rows()))
         };
+
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
         let should_continue = || {
@@ -226,25 +251,31 @@ impl State {
             self.inner.gate.check()?;
             Ok(!self.inner.installing.load(Ordering::Acquire))
         };
+
         let older = self.base().map(|base| base.marker.index);
         let changes = RedoFiles::open(disk, dir, &redo::chain(disk, dir, older, marker.index)?)?;
         let new_base = base::write(disk, dir, &marker, &rows.base(), changes, &should_continue)?;
         let Some(new_base) = new_base else { return Ok(false) };
+
+        // Switch reads over to the new base.
         self.inner.layers.write().record_base(checkpointed);
         rows.rebase(new_base, checkpointed, || matches!(should_continue(), Ok(true)))?;
         self.update_accounting();
+
+        // The previous base now serves as the fallback, unless its encryption is outdated.
         self.inner.base_is_only_copy.store(false, Ordering::Release);
         if self.inner.has_outdated_encryption.swap(false, Ordering::AcqRel) {
             self.remove_fallback()?;
         }
+
         files::remove_obsolete(disk, dir)?;
         self.measure_files()?;
         self.update_accounting();
         Ok(true)
     }
 
-    /// Returns the overlay to write: one that an earlier attempt left frozen, or the active one.
-    /// `None` if nothing changed.
+    /// Makes the current overlay read-only, and returns it for a checkpoint. If a failed checkpoint
+    /// has left a frozen overlay, returns that one instead. Returns `None` if nothing has changed.
     fn freeze(&self, durable: Option<&Marker>) -> Option<Arc<FrozenOverlay>> {
         let mut layers = self.inner.layers.write();
         if let Some(frozen) = layers.frozen() {
@@ -264,9 +295,11 @@ impl State {
     ) -> Result<u64, StateError> {
         let index = frozen.marker.index;
         synced(index).map_err(|source| StateError::Log { index, source })?;
+
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
-        // The next base, which will contain these changes too, must still fit beside the redo file.
+        // The changes count twice: once for the redo file, and once because they enlarge the next
+        // base, which must still fit.
         let base = self.inner.reserved_disk_bytes.load(Ordering::Acquire);
         let bytes = redo::estimate_bytes(frozen);
         disk::check_free_space(disk, dir, base + 2 * bytes)
@@ -274,11 +307,13 @@ impl State {
         redo::write(disk, dir, previous, frozen)
     }
 
-    /// Stops the store because of `error`, unless the disk is only full.
+    /// Stops the store unless `error` only reports a full disk, and returns `error`.
     pub(super) fn stop_on_error(&self, error: StateError) -> StateError {
         if !error.is_disk_full() {
             self.inner.gate.stop(&error);
         }
+
+        // Without its index file, the next start reads the whole base and detects any corruption.
         if describe_damage(&error).is_some() {
             let base = self.layers().base();
             base.invalidate_index();

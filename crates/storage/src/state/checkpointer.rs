@@ -29,9 +29,10 @@ pub struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// Starts a thread that checkpoints whenever the overlay reaches
-    /// [`StateOptions::checkpoint_bytes`](super::StateOptions), or has taken
-    /// [`CHECKPOINT_WRITES`](super::CHECKPOINT_WRITES). In a simulation, as [`Self::inline`].
+    /// Starts a thread that runs a checkpoint whenever the writes since the last one reach
+    /// [`StateOptions::checkpoint_bytes`](super::StateOptions) in size or
+    /// [`CHECKPOINT_WRITES`](super::CHECKPOINT_WRITES) in number. In a simulation, this starts no
+    /// thread and behaves like [`Self::inline`].
     ///
     /// # Errors
     /// If the system can't start a thread.
@@ -39,6 +40,7 @@ impl Checkpointer {
         if background::is_simulated() {
             return Ok(Self::inline(state, sync_log));
         }
+
         let stop = Arc::new(AtomicBool::new(false));
         let thread = {
             let state = state.clone();
@@ -74,15 +76,17 @@ impl Drop for Checkpointer {
 }
 
 impl State {
-    /// Runs a checkpoint if one is due and checkpoints are inline.
+    /// Runs a due checkpoint on the calling thread. Does nothing unless [`Checkpointer::inline`] is
+    /// in use.
     pub(super) fn run_inline(&self) -> Result<(), StateError> {
         let Some(sync_log) = self.inner.inline.lock().clone() else { return Ok(()) };
         if !self.inner.gate.due() {
             return Ok(());
         }
+
         match self.checkpoint(sync_log.as_ref()) {
-            // The overlays are still below their limit, and the disk may have space again before
-            // they reach it.
+            // Tolerate a full disk while the overlays are below their memory limit. Space may be
+            // freed before they reach it.
             Err(error)
                 if error.is_disk_full()
                     && self.overlay_bytes() < self.inner.options.overlay_bytes_max =>
@@ -94,7 +98,8 @@ impl State {
     }
 }
 
-/// Stops the store if the thread panics, so that no writer waits forever.
+/// Stops the store if the checkpointer thread panics. Otherwise a writer could wait forever for a
+/// checkpoint.
 struct PanicGuard<'s>(&'s State);
 
 impl Drop for PanicGuard<'_> {
@@ -117,6 +122,7 @@ fn run(state: &State, sync_log: &SyncLog, stop: &AtomicBool) {
         if !gate.due() {
             continue;
         }
+
         match state.checkpoint(sync_log.as_ref()) {
             Ok(_) => {}
             Err(error) if error.is_disk_full() => gate.wait_for_change(DISK_FULL_RETRY_INTERVAL),

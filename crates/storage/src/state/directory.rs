@@ -1,5 +1,5 @@
-//! A cache-friendly index that maps a key to the part (key range) of a large table that contains
-//! it.
+//! A cache-friendly index over a large table that is split into key ranges, called *parts*. It
+//! finds the part that contains a given key.
 //!
 //! Parts are stored in groups, so an insertion shifts only its neighbours. A search compares
 //! integer key prefixes, and reads a full key only to break a tie.
@@ -11,7 +11,8 @@ use super::packed::{common_prefix, sort_hint};
 /// A group is split when it has more parts than this.
 const GROUP_PARTS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
-/// The first 32 bytes of a key as integers: enough for the kind, the tenant and the start of an id.
+/// The first 32 bytes of a key as big-endian integers, for fast comparison. That covers the row
+/// kind, the tenant and the start of an id.
 pub(super) type KeyStart = [u64; 4];
 
 pub(super) fn key_start(key: &[u8]) -> KeyStart {
@@ -21,17 +22,18 @@ pub(super) fn key_start(key: &[u8]) -> KeyStart {
     std::array::from_fn(|index| u64::from_be_bytes(bytes.as_chunks().0[index]))
 }
 
-/// The location of a part, valid until the next insertion or removal. Defaults to the first part.
+/// The location of a part (key range) in a [`Directory`], valid until the next insertion or
+/// removal. The default is the first part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Slot {
     group: usize,
     index: usize,
 }
 
-/// Parts sorted by key. Each covers the keys from its lower bound up to the next part's. The first
-/// part also covers all smaller keys.
+/// Maps consecutive key ranges to values of type `T`, called parts. Each part covers the keys from
+/// its lower bound up to the next part's lower bound. The first part also covers all smaller keys.
 pub(super) struct Directory<T> {
-    /// The key prefix of each group's first lower bound.
+    /// The first 32 bytes of each group's smallest lower bound, used to find a key's group.
     starts: Vec<KeyStart>,
     groups: Vec<Group<T>>,
 }
@@ -39,7 +41,8 @@ pub(super) struct Directory<T> {
 struct Group<T> {
     /// Length of the prefix that all keys in this group share.
     prefix_len: usize,
-    /// The sort hint of each lower bound, taken after the shared prefix.
+    /// For each lower bound, the first bytes after the shared prefix as an integer. A search
+    /// compares these hints first, and needs the full keys only if they are equal.
     hints: Vec<u32>,
     lower_bounds: Vec<Box<[u8]>>,
     parts: Vec<T>,
@@ -51,8 +54,11 @@ impl<T> Default for Directory<T> {
     }
 }
 
-/// Returns the index of the last item at or before a key, or 0 if there is none. `is_before` breaks
-/// ties for items whose hint equals the key's.
+/// Binary-searches for the last item that is less than or equal to a key. Returns its index, or 0
+/// if there is none.
+///
+/// `hints` and `hint` are order-preserving prefixes of the items and of the key. If they are equal,
+/// `is_before(index)` must compare the full item with the key.
 fn last_before<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool) -> usize {
     let mut from = 0;
     let mut to = hints.len();
@@ -112,15 +118,18 @@ impl<T> Directory<T> {
             return self.insert_group(0, vec![lower_bound], vec![part]);
         };
         debug_assert!(*self.lower_bound(before) < *lower_bound);
+
         let group = &mut self.groups[before.group];
         let index = before.index + 1;
         if group.parts.len() == group.parts.capacity() {
-            // Doubling would waste a third of the directory's memory.
+            // Grow in small steps. `Vec`'s doubling would waste a third of the directory's memory.
             group.parts.reserve_exact(GROUP_PARTS_MAX / 8);
         }
         group.hints.insert(index, sort_hint(&lower_bound[group.prefix_len..]));
         group.lower_bounds.insert(index, lower_bound);
         group.parts.insert(index, part);
+
+        // Split an overfull group in half.
         if group.parts.len() > GROUP_PARTS_MAX {
             let half = group.parts.len() / 2;
             let lower_bounds = group.lower_bounds.split_off(half);
@@ -132,7 +141,8 @@ impl<T> Directory<T> {
         }
     }
 
-    /// Removes a part, but not the first. Its keys then belong to the part before it.
+    /// Removes and returns a part, which must not be the first one. The preceding part takes over
+    /// its key range.
     pub(super) fn remove(&mut self, Slot { group: group_index, index }: Slot) -> T {
         let group = &mut self.groups[group_index];
         group.hints.remove(index);
@@ -141,6 +151,9 @@ impl<T> Directory<T> {
         if index > 0 {
             return part;
         }
+
+        // The group's first part is gone, so the previous group's key range has grown, and its
+        // shared prefix may be shorter.
         if let Some(lower_bound) = group.lower_bounds.first() {
             self.starts[group_index] = key_start(lower_bound);
         } else {
@@ -159,13 +172,15 @@ impl<T> Directory<T> {
     }
 
     fn rebuild_hints(&mut self, group_index: usize) {
-        // The first and the last group are open at one end, so their keys share nothing.
+        // The key ranges of the first and the last group are unbounded on one side, so their keys
+        // have no common prefix.
         let prefix_len = match &self.groups[group_index..] {
             [group, next, ..] if group_index > 0 => {
                 common_prefix(&group.lower_bounds[0], &next.lower_bounds[0])
             }
             _ => 0,
         };
+
         let group = &mut self.groups[group_index];
         if (group.prefix_len, group.hints.len()) != (prefix_len, group.lower_bounds.len()) {
             group.prefix_len = prefix_len;
@@ -200,6 +215,7 @@ mod tests {
     use super::*;
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
+        // Use common prefixes that are both shorter and longer than the 32 bytes of `KeyStart`.
         let prefix_len = prop_oneof![Just(0_usize), Just(3), Just(31), Just(40)];
         (prefix_len, vec(0_u8..2, 0..9))
             .prop_map(|(prefix_len, rest)| [vec![1; prefix_len], rest].concat())
@@ -212,13 +228,17 @@ mod tests {
             queries in vec(key(), 30),
             removed in 0_usize..40,
         ) {
+            // The smallest lower bound must be inserted first, and is never removed.
             let least = (0..edges.len()).min_by_key(|at| &edges[*at]).unwrap();
             edges.swap(0, least);
             let mut directory = Directory::default();
             edges.iter().for_each(|edge| directory.insert(edge[..].into(), edge.clone()));
+
             for edge in edges.split_off(edges.len().saturating_sub(removed).max(1)) {
                 prop_assert_eq!(directory.remove(directory.find(&edge).unwrap()), edge);
             }
+
+            // Compare each lookup with a search in the sorted list of the remaining bounds.
             edges.sort();
             for key in queries.iter().chain(&edges) {
                 let first = edges.partition_point(|edge| edge <= key).saturating_sub(1);

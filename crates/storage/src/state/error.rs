@@ -56,10 +56,11 @@ pub enum StateError {
         /// The file's format version.
         version: u16,
     },
-    /// The stored marker can't be read.
+    /// The stored marker, which holds the state's log index and digest, can't be decoded.
     #[error("the state's marker can't be read")]
     Marker(#[from] MarkerError),
-    /// The rows' digests don't add up to the sum that the state machine counted.
+    /// The sum of the rows' digests differs from the sum that the state machine has maintained, so
+    /// rows were altered or lost.
     #[error(
         "the checksum of the rows at index {index} is {found:032x} instead of {expected:032x}: \
          some rows were altered or lost"
@@ -67,12 +68,12 @@ pub enum StateError {
     Digest {
         /// Index of the state.
         index: u64,
-        /// The sum in the marker.
+        /// The sum of row digests that the state machine recorded.
         expected: u128,
-        /// The sum of the rows.
+        /// The sum of the digests of the rows that were actually read.
         found: u128,
     },
-    /// Neither the rows nor a base can be used.
+    /// The node can't recover its state from any of its files, and must be replaced.
     #[error(
         "this node's state is lost: {rows}, and its base file can't be used. Remove the node from \
          the cluster, empty its data directory and add it again as a new node; the other \
@@ -93,7 +94,7 @@ pub enum StateError {
         /// The log's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The base is not newer than the state.
+    /// A base file can't be installed, because the state has already reached its log index.
     #[error("the base file is at index {base}, but the state is already at {current}")]
     NotNewer {
         /// The base's index.

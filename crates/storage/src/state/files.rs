@@ -18,17 +18,20 @@ use super::row_file::disk_error;
 use crate::disk::{Disk, remove_if_exists};
 use crate::encryption::outdated_files;
 
-/// The directory of the sled engine. Releases without that engine remove a directory of this name
-/// at their start. With another name, they would leave its rows on the disk even after an erasure.
+/// The directory of the sled engine. Its name is chosen so that releases without that engine remove
+/// it at startup. Otherwise a downgraded node would leave the directory's rows on the disk, even
+/// after an erasure.
 pub(super) const SLED_DIR: &str = "rows-999999";
 
-/// The files in the directory, each list in ascending order.
+/// The files in the state's directory, by kind. Each list is in ascending order, and most hold the
+/// log index from the file's name.
 #[derive(Debug, Default)]
 pub(super) struct StateFiles {
     pub(super) redos: Vec<u64>,
     pub(super) bases: Vec<u64>,
     pub(super) indexes: Vec<u64>,
     pub(super) incoming: Vec<u64>,
+    /// The numbers of the `rows-` directories that early releases wrote.
     pub(super) generations: Vec<u64>,
     pub(super) unfinished: Vec<String>,
 }
@@ -52,7 +55,7 @@ pub(super) fn incoming_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("incoming-{index:020}"))
 }
 
-/// Lists the directory. Ignores unknown names.
+/// Lists the files in the state's directory by kind. Ignores unknown names.
 pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError> {
     let mut files = StateFiles::default();
     for name in disk.list(dir).map_err(disk_error("list", dir))? {
@@ -63,6 +66,7 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError
             }
             continue;
         }
+
         let Some((kind, number)) = name.split_once('-') else { continue };
         let Ok(number) = number.parse() else { continue };
         match kind {
@@ -73,6 +77,7 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError
             _ => {}
         }
     }
+
     for numbers in [&mut files.redos, &mut files.bases, &mut files.incoming, &mut files.generations]
     {
         numbers.sort_unstable();
@@ -85,6 +90,7 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError
 pub(super) fn remove_obsolete(disk: &dyn Disk, dir: &Path) -> Result<(), StateError> {
     let files = find(disk, dir)?;
     files.indexes.iter().try_for_each(|index| remove(disk, &index_path(dir, *index)))?;
+
     let Some(older) = files.bases.len().checked_sub(2).map(|index| files.bases[index]) else {
         return Ok(());
     };
@@ -94,8 +100,8 @@ pub(super) fn remove_obsolete(disk: &dyn Disk, dir: &Path) -> Result<(), StateEr
     Ok(())
 }
 
-/// Returns the paths and sizes of the fallback for a corrupt newest base: the previous base, and
-/// the redo files between the two.
+/// Returns the paths and sizes of the files from which the state can be rebuilt if the newest base
+/// is corrupt: the previous base, and the redo files between the two bases.
 pub(super) fn fallback_files(
     disk: &dyn Disk,
     dir: &Path,
@@ -122,12 +128,14 @@ fn file_len(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
     disk.open(path).and_then(|file| file.len()).map_err(disk_error("measure", path))
 }
 
-/// Returns whether any state file uses outdated encryption. Outdated incoming bases are removed
-/// instead: their transfers can't be resumed, and will start over.
+/// Returns whether any state file doesn't use the current encryption. Partly received bases with
+/// outdated encryption are removed and not counted: their transfers can't be resumed, and will
+/// start over.
 pub(super) fn has_outdated_encryption(disk: &dyn Disk, dir: &Path) -> Result<bool, StateError> {
     let Some(encrypted) = disk.encryption() else { return Ok(false) };
     let mut outdated = outdated_files(encrypted.inner(), dir, encrypted.keyring())
         .map_err(disk_error("read", dir))?;
+
     let is_received = |path: &mut PathBuf| {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
         name.starts_with(b"incoming-") || name.ends_with(b".part")

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The filter's density: 12 bits per key, of which 4 are set. The false positive rate is about 1 in
-/// 30.
+/// Number of keys per 16 words (1,024 bits) of the filter, which gives each key about 12 bits. Each
+/// key sets 4 bits, and the false positive rate is about 1 in 30.
 const KEYS_PER_16_WORDS: usize = 85;
 
 /// A Bloom filter of keys, with all bits of a key in one word.
@@ -40,7 +40,8 @@ impl Filter {
         &self.words
     }
 
-    /// Returns false only if the key does not exist.
+    /// Returns whether the key with this hash may be in the filter. `false` is always correct,
+    /// while `true` may be a false positive.
     pub(super) fn may_contain(&self, hash: u64) -> bool {
         let (word, bits) = word_and_mask(hash, self.words.len());
         self.words.get(word).is_some_and(|word| word & bits == bits)
@@ -49,7 +50,9 @@ impl Filter {
 
 /// Returns the word index, from the upper half of `hash`, and the bit mask, from its lower half.
 fn word_and_mask(hash: u64, words: usize) -> (usize, u64) {
+    // Multiplying and shifting maps the hash to `0..words` without a division.
     let word = ((hash >> 32) as usize * words) >> 32;
+    // Each of four 6-bit groups selects one bit of the word.
     let bits = (0..4).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63));
     (word, bits)
 }
@@ -64,7 +67,7 @@ mod tests {
         let filter = Filter::from_hashes(&hashes(0).collect::<Vec<_>>());
         assert!(hashes(0).all(|hash| filter.may_contain(hash)));
         let false_positives = hashes(10_000).filter(|hash| filter.may_contain(*hash)).count();
-        assert!(false_positives < 500, "{false_positives} of 10,000 that are not there");
+        assert!(false_positives < 500, "{false_positives} false positives in 10,000 lookups");
         assert!(!Filter::default().may_contain(7));
     }
 }

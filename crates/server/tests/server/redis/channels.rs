@@ -7,18 +7,28 @@ use crate::rig::{Rig, config};
 async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
+
+    // Sweep often, because the sweep publishes the `expired` events.
     config.sweep_every_ms = 50;
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
+
     let mut app = Redis::log_in(&rig).await;
     let mut listener = Redis::log_in(&rig).await;
+
+    // This connection doesn't log in, so it belongs to a different tenant.
     let mut other_tenant = Redis::connect(&rig).await;
     other_tenant.assert_replies(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
+
+    // The other tenant's subscriber doesn't count as a receiver. `Egx` enables key events (E) for
+    // generic commands (g) and for expiry (x).
     app.assert_replies(&[
         ("PUBLISH news early", "0"),
         ("CONFIG SET notify-keyspace-events Egx", "OK"),
     ])
     .await;
+
+    // A subscribed connection can't run ordinary commands such as `GET`.
     let events = ("PSUBSCRIBE __keyevent@*", "[psubscribe __keyevent@* 2]");
     listener
         .assert_replies(&[
@@ -27,10 +37,13 @@ async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
             ("GET a", "-ERR Can't"),
         ])
         .await;
+
+    // Cause messages and key events from commands, from a script, and by expiry.
     let release = "redis.call('DEL', 'lock') return redis.call('PUBLISH', 'news', 'free')";
     app.assert_replies(&[("SET lock me", "OK"), ("PUBLISH news taken", "1")]).await;
     assert_eq!(app.execute(&["EVAL", release, "0"]).await, "1");
     app.assert_replies(&[("SET brief 1 PX 1", "OK"), ("PUBSUB NUMSUB news", "[news 1]")]).await;
+
     for expected in [
         "[message news taken]",
         "[pmessage __keyevent@* __keyevent@0__:del lock]",
@@ -39,9 +52,12 @@ async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
     ] {
         assert_eq!(listener.read_reply().await, expected);
     }
+
+    // The other tenant got no messages: the next thing that it reads is the reply to `PING`.
     let final_exchanges =
         [("PING a", "[pong a]"), ("UNSUBSCRIBE", "[unsubscribe news 0]"), ("PING", "PONG")];
     other_tenant.assert_replies(&final_exchanges).await;
+
     rig.stop().await;
 }
 
@@ -53,6 +69,8 @@ async fn a_subscriber_that_does_not_read_is_disconnected_and_the_other_misses_no
     for subscriber in &mut subscribers {
         subscriber.assert_replies(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
     }
+
+    // Only the first subscriber reads. Publish until the node disconnects the second one.
     for number in 0.. {
         let text = format!("{number}{}", "x".repeat(400_000));
         let receivers = app.execute(&["PUBLISH", "news", &text]).await;
@@ -60,7 +78,8 @@ async fn a_subscriber_that_does_not_read_is_disconnected_and_the_other_misses_no
         if receivers == "1" {
             break;
         }
-        assert!(number < 200, "it is still subscribed");
+        assert!(number < 200, "the stalled subscriber was never disconnected");
     }
+
     rig.stop().await;
 }

@@ -11,13 +11,15 @@ async fn run_transaction(redis: &mut Redis, lines: impl Iterator<Item = String>)
     let mut commands = vec![command(&["MULTI"])];
     commands.extend(lines.map(|line| command(&line.split(' ').collect::<Vec<_>>())));
     redis.send(&commands.concat()).await;
+
+    // Skip the `OK` and `QUEUED` replies.
     for _ in &commands {
         redis.read_reply().await;
     }
     redis.execute(&["EXEC"]).await
 }
 
-/// Returns how many of a tenant's requests `limit` has refused, according to the metrics.
+/// Reads from `/metrics` how many requests of `tenant` were refused for exceeding `limit`.
 async fn refusal_count(rig: &Rig, tenant: &str, limit: &str) -> u64 {
     let page = web::get(rig.addr, "/metrics").await;
     let series = format!(r#"jeton_over_limit_total{{tenant="{tenant}",limit="{limit}"}} "#);
@@ -30,12 +32,15 @@ async fn a_transaction_that_copies_too_much_is_refused_but_a_pipeline_goes_throu
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     assert_eq!(redis.execute(&["SET", "template", &"x".repeat(250_000)]).await, "OK");
+
+    // All commands of a transaction share one budget.
     let copies = (0..9_000).map(|number| format!("COPY template {number}"));
     let reply = run_transaction(&mut redis, copies).await;
     assert!(reply.contains("WORK_MAX") && reply.contains("split it"), "{reply}");
     assert_eq!(redis.execute(&["DBSIZE"]).await, "1");
     assert_eq!(refusal_count(&rig, TENANT, "WORK_MAX").await, 1);
 
+    // Each command of a pipeline has its own budget.
     let copies = (0..50).map(|number| command(&["COPY", "template", &number.to_string()]));
     redis.send(&copies.collect::<Vec<_>>().concat()).await;
     for _ in 0..50 {
@@ -53,6 +58,7 @@ async fn expensive_patterns_are_refused_by_every_matching_command() {
     let name = "a".repeat(1_000);
     let pattern = format!("*[{}]b", "a".repeat(100_000));
     assert_eq!(redis.execute(&["SADD", &name, &member]).await, "1");
+
     for args in [
         &["SSCAN", &name, "0", "MATCH", &pattern][..],
         &["SCAN", "0", "MATCH", &pattern],
@@ -62,6 +68,8 @@ async fn expensive_patterns_are_refused_by_every_matching_command() {
         let reply = redis.execute(args).await;
         assert!(reply.contains("WORK_MAX"), "{}: {reply:.200}", args[0]);
     }
+
+    // A cheap pattern on the same set is within the budget.
     assert_eq!(redis.execute(&["SSCAN", &name, "0", "MATCH", "*b"]).await, "[0 []]");
     assert_eq!(refusal_count(&rig, TENANT, "WORK_MAX").await, 4);
     rig.stop().await;
@@ -74,14 +82,21 @@ async fn commands_beyond_the_entry_budget_are_deferred_and_applied_once() {
     for _ in 0..40 {
         connections.push(Redis::log_in(&rig).await);
     }
+
+    // Create a 250 kB value, so that each `APPEND` to it is expensive.
     assert_eq!(connections[0].execute(&["SETRANGE", "text", "249999", "x"]).await, "250000");
-    // After many cheap commands, the leader expects more of them, and proposes them together.
+
+    // Run cheap commands first. The leader then estimates that the next commands are cheap, too,
+    // and puts more of them into one log entry than its budget allows.
     for _ in 0..10 {
         connections[0].execute(&["SET", "small", "1"]).await;
     }
+
     for redis in &mut connections {
         redis.send(&command(&["APPEND", "text", "y"])).await;
     }
+
+    // Each `APPEND` returns a different length if it was applied exactly once.
     let mut lengths = Vec::new();
     for redis in &mut connections {
         lengths.push(redis.read_reply().await.parse::<u32>().expect("a length"));
@@ -95,24 +110,31 @@ async fn commands_beyond_the_entry_budget_are_deferred_and_applied_once() {
 async fn refusals_for_size_are_counted_by_tenant_and_limit_at_every_protocol() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
+
+    // Redis protocol: a single command, then a transaction.
     let large = "x".repeat(300_000);
     assert!(redis.execute(&["SET", "session", &large]).await.starts_with("-ERR"));
     let exec_reply =
         run_transaction(&mut redis, [format!("SET session {large}")].into_iter()).await;
     assert!(exec_reply.starts_with("[-ERR"), "{exec_reply}");
     assert_eq!(refusal_count(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 2);
+
+    // The refusal is counted even if a script catches the error.
     let error_ignoring_script =
         "redis.pcall('SET', 'session', ARGV[1]) redis.pcall('GET', 'other') return 1";
     assert_eq!(redis.execute(&["EVAL", error_ignoring_script, "0", &large]).await, "1");
     assert_eq!(refusal_count(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 3);
+
     assert!(redis.execute(&["SRANDMEMBER", "set", "-99999999"]).await.starts_with("-ERR"));
     assert_eq!(refusal_count(&rig, TENANT, "KEY_CHOICES_MAX").await, 1);
 
+    // JSON over HTTP.
     let path = "/v1/RevocationService/RevokeWhere";
     let long = json!({"tenant": TENANT, "subject": "alice", "reason": &large[..1_000]});
     assert_eq!(web::call(rig.addr, path, &long).await.status, 400);
     assert_eq!(refusal_count(&rig, TENANT, "reason").await, 1);
 
+    // gRPC: the request is refused before it is decoded, so its tenant is unknown.
     let mut request = crate::rig::create_family_request(1);
     request.payload = vec![0; 9 << 20].into();
     rig.tokens().create_family(crate::rig::with_deadline(request)).await.expect_err("too large");

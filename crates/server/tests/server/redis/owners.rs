@@ -1,5 +1,5 @@
-//! Revoking a user ends their sessions in Redis keys, whether a pipeline, a transaction or a script
-//! wrote them.
+//! Revoking a user also revokes the user's web sessions that are stored in Redis keys, whether a
+//! pipeline, a transaction or a script wrote those keys.
 
 use jeton_wire::pb::v1;
 
@@ -11,6 +11,7 @@ const ALICE: &str = r#"{"id":"alice"}"#;
 const BOB: &str = r#"{"id":"bob"}"#;
 const SET_SCRIPT: &str = "return redis.call('SET', ARGV[1], ARGV[2])";
 
+/// Starts a node with `entries` as its `redis_subjects` setting, and logs in to it.
 async fn start(entries: &[&str]) -> (Rig, Redis) {
     let dir = Rig::start().await.stop().await;
     let mut config = config(dir.path());
@@ -20,13 +21,13 @@ async fn start(entries: &[&str]) -> (Rig, Redis) {
     (rig, redis)
 }
 
-/// Revokes alice, and returns the number of her keys.
+/// Revokes alice, and returns how many Redis keys the revocation matched. A dry run only counts.
 async fn revoke(rig: &Rig, dry_run: bool) -> u64 {
     let tenant = TENANT.to_owned();
     let subject = "alice".to_owned();
     let revoke =
         v1::RevokeWhereRequest { tenant, request: name(7), subject, dry_run, ..Default::default() };
-    let response = rig.revocations().revoke_where(with_deadline(revoke)).await.expect("an answer");
+    let response = rig.revocations().revoke_where(with_deadline(revoke)).await.expect("a response");
     let matched = response.into_inner().matched.expect("a count");
     assert!(matched.others_exact);
     matched.redis_keys
@@ -36,6 +37,9 @@ async fn revoke(rig: &Rig, dry_run: bool) -> u64 {
 async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
     let (rig, mut redis) =
         start(&[&format!("tenant={TENANT} prefix=s: id"), "tenant=other id"]).await;
+
+    // Write three sessions of alice: by a command, by a script and by a transaction. `s:1` keeps
+    // its owner when it is overwritten with a value that the node can't parse.
     assert_eq!(redis.execute(&["MSET", "s:1", ALICE, "s:bob", BOB, "other", ALICE]).await, "OK");
     assert_eq!(redis.execute(&["EVAL", SET_SCRIPT, "0", "s:2", ALICE]).await, "OK");
     redis
@@ -47,6 +51,7 @@ async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
             ("SET s:1 compressed", "OK"),
         ])
         .await;
+
     for (key, expected) in [
         ("s:2", "[state OWNED subject alice reason Its value names this user.]"),
         ("s:1", "[state OWNED subject alice reason Its value is not an object in JSON"),
@@ -56,10 +61,15 @@ async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
         let reply = redis.execute(&["JETON.OWNER", key]).await;
         assert!(reply.starts_with(expected), "{key}: {reply}");
     }
+
+    // The dry run and the real revocation both match the three sessions.
     assert_eq!([revoke(&rig, true).await, revoke(&rig, false).await], [3, 3]);
+
+    // Saving a revoked session again replies `OK`, but stores nothing.
     assert_eq!(redis.execute(&["EVAL", SET_SCRIPT, "0", "s:2", ALICE]).await, "OK");
     redis.assert_replies(&[("EXISTS s:1 s:2 s:3", "0"), ("EXISTS s:bob other", "2")]).await;
     assert!(redis.execute(&["JETON.OWNER", "s:2"]).await.starts_with("[state ENDED"));
+
     let metrics = web::get(rig.addr, "/metrics").await.body;
     for metric in ["unreadable_sessions", "late_saves"] {
         let line = format!("jeton_redis_{metric}_total{{tenant=\"{TENANT}\"}} 1\n");
@@ -71,6 +81,8 @@ async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_save_does_not_undo_the_apps_logout_even_in_the_same_pipeline() {
     let (rig, mut redis) = start(&["prefix=s: names=unique id"]).await;
+
+    // An application logs out by deleting the session, or by removing the user from it.
     for (logout, remaining_value) in
         [(&["DEL", "s:1"][..], "nil"), (&["SET", "s:2", "{}"][..], "{}")]
     {
@@ -81,10 +93,13 @@ async fn a_late_save_does_not_undo_the_apps_logout_even_in_the_same_pipeline() {
         assert_eq!(redis.read_reply().await, "OK");
         assert_eq!(redis.execute(&["GET", logout[1]]).await, remaining_value);
     }
+
+    // Only the logged-out key is blocked. A new session of the same user can be saved.
     assert!(redis.execute(&["JETON.OWNER", "s:1"]).await.starts_with("[state ENDED"));
     assert_eq!(redis.execute(&["SET", "s:3", ALICE]).await, "OK");
     assert_eq!(redis.execute(&["GET", "s:3"]).await, ALICE, "her next login works");
 
+    // Repeat the logout and the late save with scripts.
     let logout = command(&["EVAL", "return redis.call('DEL', KEYS[1])", "1", "s:3"]);
     redis.send(&[logout, command(&["EVAL", SET_SCRIPT, "1", "s:3", "s:3", ALICE])].concat()).await;
     assert_eq!([redis.read_reply().await, redis.read_reply().await], ["1", "OK"]);
@@ -101,6 +116,8 @@ async fn only_the_writes_of_a_suspended_user_are_refused() {
     let request = name(7);
     let suspend = v1::SuspendRequest { tenant, request, what, ..Default::default() };
     rig.revocations().suspend(with_deadline(suspend)).await.expect("suspended");
+
+    // In a pipeline, only alice's writes fail.
     let sessions = [BOB, BOB, ALICE, BOB, ALICE, BOB];
     let sets =
         sessions.iter().enumerate().map(|(n, session)| command(&["SET", &n.to_string(), session]));
@@ -109,20 +126,26 @@ async fn only_the_writes_of_a_suspended_user_are_refused() {
         let reply = redis.read_reply().await;
         assert!(reply.starts_with(if session == BOB { "OK" } else { REFUSED }), "{reply}");
     }
-    // Scripts with the same first key share an entry.
+
+    // Scripts with the same first key are batched into one log entry. Alice's scripts must not make
+    // bob's scripts in that entry fail.
     let mut clients = Vec::new();
     for session in sessions.repeat(2) {
         clients.push((Redis::log_in(&rig).await, session));
     }
+
     for (number, (client, session)) in clients.iter_mut().enumerate() {
         client
             .send(&command(&["EVAL", SET_SCRIPT, "1", "same", &format!("s{number}"), session]))
             .await;
     }
+
     for (client, session) in &mut clients {
         let reply = client.read_reply().await;
         assert!(reply.starts_with(if *session == BOB { "OK" } else { REFUSED }), "{reply}");
     }
+
+    // A transaction that contains a write for alice fails as a whole.
     let set = format!("SET t {ALICE}");
     redis
         .assert_replies(&[
@@ -132,6 +155,8 @@ async fn only_the_writes_of_a_suspended_user_are_refused() {
             ("EXEC", REFUSED),
         ])
         .await;
+
+    // Only bob's keys exist: four from the pipeline, and eight from the scripts.
     redis.assert_replies(&[("DBSIZE", "12")]).await;
     rig.stop().await;
 }

@@ -28,7 +28,7 @@ async fn log_in_as_other(rig: &Rig) -> Redis {
     redis
 }
 
-/// Begins a transaction, and queues a command many times.
+/// Sends `MULTI`, and then queues the command `args` the given number of times.
 async fn queue(redis: &mut Redis, args: &[&str], times: usize) {
     redis.assert_replies(&[("MULTI", "OK")]).await;
     redis.send(&command(args).repeat(times)).await;
@@ -41,6 +41,9 @@ async fn queue(redis: &mut Redis, args: &[&str], times: usize) {
 async fn a_script_or_transaction_beyond_its_budget_changes_nothing() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
+
+    // Each script writes a key, and fills the table `t` with 100 references to a 4 MB string. Its
+    // tail then exceeds one limit, which must roll the write back.
     let large = "redis.call('SET', 'a', 1) local s, t = ('x'):rep(4000):rep(1000), {} \
                  for i = 1, 100 do t[i] = s end";
     for (script_tail, limit) in [
@@ -54,7 +57,8 @@ async fn a_script_or_transaction_beyond_its_budget_changes_nothing() {
         redis.assert_replies(&[("DBSIZE", "0")]).await;
     }
 
-    // Each of these scripts alone would be within the budget.
+    // The scripts of a transaction share one budget. Each of these 20 scripts returns 1 MB, which
+    // would be allowed for a single script.
     let megabyte = "redis.call('INCR', 'a') return ('x'):rep(1000):rep(1000)";
     queue(&mut redis, &["EVAL", megabyte, "0"], 20).await;
     redis
@@ -73,6 +77,8 @@ async fn a_script_or_transaction_beyond_its_budget_changes_nothing() {
 async fn a_transaction_may_call_a_large_script_many_times() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
+
+    // A Lua comment pads the script to 400 kB.
     let text = format!("return redis.call('INCR', KEYS[1]) --{}", "-".repeat(400_000));
     let digest = redis.execute(&["SCRIPT", "LOAD", &text]).await;
     queue(&mut redis, &["EVALSHA", &digest, "1", "hits"], 1_000).await;
@@ -84,6 +90,8 @@ async fn a_transaction_may_call_a_large_script_many_times() {
 async fn slow_scripts_of_one_tenant_wait_with_a_deadline_and_delay_no_other_tenant() {
     let rig = with_two_tenants().await;
     let mut acme = Redis::log_in(&rig).await;
+
+    // The other tenant floods the node with endless scripts.
     let mut slow = FuturesUnordered::new();
     for number in 0..60 {
         let mut other = log_in_as_other(&rig).await;
@@ -91,12 +99,15 @@ async fn slow_scripts_of_one_tenant_wait_with_a_deadline_and_delay_no_other_tena
         other.send(&command(&["EXEC"])).await;
         slow.push(async move { other.read_reply().await });
     }
+
+    // Each of those transactions fails, while the scripts of `acme` keep running.
     let mut timed_out = 0;
     while let Some(refused) = slow.next().await {
         timed_out += usize::from(refused.starts_with("-TRYAGAIN the script has waited 5 s"));
         assert!(refused.starts_with('-') && refused.contains("(SCRIPT_"), "{refused}");
         assert_eq!(acme.execute(&["EVAL", "return 1", "1", "0"]).await, "1");
     }
+
     assert!(timed_out > 0);
     log_in_as_other(&rig).await.assert_replies(&[("DBSIZE", "0")]).await;
     rig.stop().await;
@@ -109,12 +120,14 @@ async fn disconnect_lets_quick_scripts_finish_and_aborts_a_slow_script() {
     observer.assert_replies(&[("MSET a 1 b 1 c 1 d 1", "OK")]).await;
     let eval = |text, key| command(&["EVAL", text, "1", key]);
 
+    // Quick scripts still run if the client disconnects right after sending them.
     let mut closing = Redis::log_in(&rig).await;
     closing.send(&[eval(UNLOCK_SCRIPT, "a"), eval(UNLOCK_SCRIPT, "b")].concat()).await;
     drop(closing);
     let released = async { while observer.execute(&["EXISTS", "a", "b"]).await != "0" {} };
-    timeout(TEST_TIMEOUT, released).await.expect("both are released");
+    timeout(TEST_TIMEOUT, released).await.expect("both locks are released");
 
+    // This client closes only its sending side, so it can still read the replies.
     let mut half_closed = Redis::log_in(&rig).await;
     half_closed
         .send(
@@ -123,6 +136,8 @@ async fn disconnect_lets_quick_scripts_finish_and_aborts_a_slow_script() {
         )
         .await;
     half_closed.0.get_mut().shutdown().await.expect("half closed");
+
+    // The first script finishes, the endless one is aborted, and the third never runs.
     assert_eq!(half_closed.read_reply().await, "1");
     let stopped = half_closed.read_reply().await;
     assert!(stopped.contains("its client has closed the connection"), "{stopped}");
@@ -139,6 +154,7 @@ async fn tenants_do_not_share_scripts() {
     let digest = acme.execute(&["SCRIPT", "LOAD", "return 7"]).await;
     let exists = format!("SCRIPT EXISTS {digest}");
     let call = format!("EVALSHA {digest} 0");
+
     other.assert_replies(&[(&exists, "[0]"), (&call, "-NOSCRIPT"), ("SCRIPT FLUSH", "OK")]).await;
     acme.assert_replies(&[
         (&exists, "[1]"),
@@ -154,12 +170,15 @@ async fn tenants_do_not_share_scripts() {
 async fn memory_pinned_by_connections_is_limited_per_tenant() {
     let rig = with_two_tenants().await;
     let mut acme = Redis::log_in(&rig).await;
+
+    // A connection's name stays in memory, so its length is limited.
     let name = "n".repeat(2_000);
     for args in [&["CLIENT", "SETNAME", &name][..], &["HELLO", "2", "SETNAME", &name]] {
         assert!(acme.execute(args).await.starts_with("-ERR a client's name has at most"));
     }
 
-    // An open transaction pins the source of its scripts, even if the cache evicts them.
+    // An open transaction keeps the source of its scripts in memory, even if the cache evicts them.
+    // Open such transactions until the tenant reaches its limit.
     let text = format!("return 1 --{}", "-".repeat(450_000));
     let digest = acme.execute(&["SCRIPT", "LOAD", &text]).await;
     let mut open = Vec::new();
@@ -172,11 +191,16 @@ async fn memory_pinned_by_connections_is_limited_per_tenant() {
         }
     };
     assert!(refused.contains("PINNED_BYTES_MAX"), "{refused}");
+
+    // Small requests and other tenants are not affected.
     acme.assert_replies(&[("SET small 1", "OK")]).await;
     let mut other = log_in_as_other(&rig).await;
     assert_eq!(other.execute(&["EVAL", &text, "0"]).await, "1");
-    // A large request counts towards the limit until after its reply is sent.
+    // A large request counts towards the limit until after its reply is sent. One more round trip
+    // ensures that the node has released that memory.
     other.assert_replies(&[("PING", "PONG")]).await;
+
+    // Discarding one transaction frees enough memory for the script.
     open[0].assert_replies(&[("DISCARD", "OK")]).await;
     assert_eq!(acme.execute(&["EVALSHA", &digest, "0"]).await, "1");
     rig.stop().await;
