@@ -1,4 +1,5 @@
-//! The lock and the stamp of a data directory.
+//! Tests a data directory's lock, and its `STAMP` file, which records the format and the owning
+//! cluster and node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -33,8 +34,11 @@ fn stamped_disk() -> MemDisk {
 fn stamp_is_durable_idempotent_and_immutable() {
     let disk = stamped_disk();
     disk.crash(Loss::Unsynced);
+
     let data = open(&disk, ExpectedOwner { cluster: Some(OUR_CLUSTER), node: Some(3) }).unwrap();
     assert_eq!(data.stamped(), Some(our_stamp(3)));
+
+    // Stamping again succeeds only with the same cluster and node.
     data.stamp(OUR_CLUSTER, 3).unwrap();
     assert!(matches!(data.stamp(OUR_CLUSTER, 4), Err(DataDirError::OtherNode { found: 3, .. })));
     assert!(matches!(data.stamp(OTHER_CLUSTER, 3), Err(DataDirError::OtherCluster { .. })));
@@ -44,6 +48,7 @@ fn stamp_is_durable_idempotent_and_immutable() {
 #[test]
 fn other_cluster_or_node_is_refused_with_explanation() {
     let disk = stamped_disk();
+
     let error =
         open(&disk, ExpectedOwner { cluster: Some(OTHER_CLUSTER), node: None }).unwrap_err();
     assert!(matches!(
@@ -51,6 +56,7 @@ fn other_cluster_or_node_is_refused_with_explanation() {
         DataDirError::OtherCluster { found: OUR_CLUSTER, expected: OTHER_CLUSTER, .. }
     ));
     assert!(error.to_string().contains(&OUR_CLUSTER.to_string()), "{error}");
+
     let error =
         open(&disk, ExpectedOwner { cluster: Some(OUR_CLUSTER), node: Some(9) }).unwrap_err();
     assert!(matches!(error, DataDirError::OtherNode { found: 3, expected: 9, .. }));
@@ -73,8 +79,10 @@ fn second_opener_is_refused_on_the_real_disk() {
     let real = || Arc::new(RealDisk);
     let first = DataDir::open(real(), &path, EXPECT_ANY).unwrap();
     first.stamp(OUR_CLUSTER, 1).unwrap();
+
     let error = DataDir::open(real(), &path, EXPECT_ANY).unwrap_err();
     assert!(matches!(error, DataDirError::InUse { .. }), "{error}");
+
     drop(first);
     let reopened = DataDir::open(real(), &path, EXPECT_ANY).unwrap();
     assert_eq!(reopened.stamped(), Some(our_stamp(1)));
@@ -92,6 +100,7 @@ fn data_directory_is_made_private_but_foreign_directory_keeps_its_mode() {
         if name == "foreign" {
             RealDisk.create_new(&dir.join("thesis.tex")).unwrap();
         }
+
         assert_eq!(DataDir::open(Arc::new(RealDisk), &dir, EXPECT_ANY).is_ok(), name == "ours");
         assert_eq!(metadata(&dir).unwrap().permissions().mode() & 0o777, after, "{name}");
     }
@@ -102,6 +111,7 @@ fn foreign_directory_is_refused_and_left_alone() {
     let disk = MemDisk::new();
     disk.create_dir_all(dir()).unwrap();
     disk.create_new(&dir().join("thesis.tex")).unwrap();
+
     let error = open(&disk, EXPECT_ANY).unwrap_err();
     assert!(matches!(&error, DataDirError::NotJeton { example, .. } if example == "thesis.tex"));
     assert_eq!(disk.list(dir()).unwrap(), ["thesis.tex"]);
@@ -112,12 +122,14 @@ fn every_bit_flip_and_truncation_of_the_stamp_is_detected() {
     let disk = stamped_disk();
     let file = dir().join("STAMP");
     let bytes = disk.content(&file).unwrap();
+
     for bit in 0..bytes.len() as u64 * 8 {
         disk.flip_bit(&file, bit);
         let error = open(&disk, EXPECT_ANY).unwrap_err();
         assert!(matches!(error, DataDirError::DamagedStamp { .. }), "bit {bit}: {error}");
         disk.flip_bit(&file, bit);
     }
+
     for len in 0..bytes.len() {
         disk.damage(&file, |content| content.truncate(len));
         assert!(
@@ -126,6 +138,7 @@ fn every_bit_flip_and_truncation_of_the_stamp_is_detected() {
         );
         disk.damage(&file, |content| content.clone_from(&bytes));
     }
+
     open(&disk, EXPECT_ANY).unwrap();
 }
 
@@ -133,10 +146,12 @@ fn every_bit_flip_and_truncation_of_the_stamp_is_detected() {
 fn newer_format_is_distinguished_from_damage() {
     let disk = stamped_disk();
     disk.damage(&dir().join("STAMP"), |bytes| {
+        // Byte 8 holds the format. A newer format may also have a different length.
         bytes[8] = 4;
         bytes.insert(20, 0);
         update_checksum(bytes);
     });
+
     assert!(matches!(open(&disk, EXPECT_ANY), Err(DataDirError::NewerFormat { found: 4, .. })));
 }
 
@@ -152,11 +167,13 @@ fn older_format_is_refused_with_explanation_and_left_unchanged() {
     let disk = stamped_disk();
     let file = dir().join("STAMP");
     disk.damage(&file, |bytes| {
+        // Byte 8 holds the format. Format 1 lacked the 16 bytes of the incarnation.
         bytes[8] = 1;
         bytes.drain(36..52);
         update_checksum(bytes);
     });
     let before = disk.content(&file);
+
     let error = open(&disk, EXPECT_ANY).unwrap_err();
     assert!(matches!(error, DataDirError::OlderFormat { found: 1, .. }), "{error}");
     let message = error.to_string();
@@ -170,13 +187,16 @@ fn incarnation_is_durable_idempotent_and_immutable() {
     let data = open(&disk, EXPECT_ANY).unwrap();
     let incarnation = Incarnation([5; 16]);
     assert!(matches!(data.set_incarnation(incarnation), Err(DataDirError::Unstamped { .. })));
+
     data.stamp(OUR_CLUSTER, 3).unwrap();
     data.set_incarnation(incarnation).unwrap();
     drop(data);
     disk.crash(Loss::Unsynced);
+
     let data = open(&disk, EXPECT_ANY).unwrap();
     let complete = Stamp { incarnation: Some(incarnation), ..our_stamp(3) };
     assert_eq!(data.stamped(), Some(complete));
+
     data.set_incarnation(incarnation).unwrap();
     data.stamp(OUR_CLUSTER, 3).unwrap();
     let other = data.set_incarnation(Incarnation([6; 16]));
@@ -186,6 +206,7 @@ fn incarnation_is_durable_idempotent_and_immutable() {
 
 #[test]
 fn crash_anywhere_while_stamping_leaves_nothing_or_the_whole_stamp() {
+    // Stop the disk after 0, 1, 2, … calls, until stamping finishes first.
     let mut calls = 0;
     loop {
         let mut outcomes = Vec::new();
@@ -196,22 +217,26 @@ fn crash_anywhere_while_stamping_leaves_nothing_or_the_whole_stamp() {
             let mut done =
                 open(&disk, EXPECT_ANY).and_then(|data| data.stamp(OUR_CLUSTER, 3)).is_ok();
             finished = !disk.stopped();
+
             if seed % 2 == 1 {
                 // Kill and restart first: a stamp that the restart sees must survive a power cut.
                 disk.crash(Loss::Nothing);
                 done |= open(&disk, EXPECT_ANY).unwrap().stamped().is_some();
             }
             disk.crash(Loss::Some(seed));
+
             let data = open(&disk, EXPECT_ANY).unwrap();
             assert!(!done || data.stamped().is_some(), "a stamp that was acknowledged is gone");
             outcomes.push(data.stamped());
+
             data.stamp(OUR_CLUSTER, 3).unwrap();
             assert_eq!(data.stamped(), Some(our_stamp(3)));
         }
+
         let complete = Some(our_stamp(3));
         assert!(outcomes.iter().all(|stamp| stamp.is_none() || *stamp == complete));
         if finished {
-            assert!(calls > 5, "the fault never struck");
+            assert!(calls > 5, "too few crash points were tested");
             return;
         }
         calls += 1;

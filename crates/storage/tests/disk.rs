@@ -22,14 +22,17 @@ fn power_cut_loses_unsynced_data() {
     file.write_at(b"first", 0).unwrap();
     file.sync().unwrap();
     disk.sync_dir(Path::new("/d")).unwrap();
+
+    // Neither this write nor the directory entry of `b` is fsynced.
     file.write_at(b"FIRST and more", 0).unwrap();
     let nameless = disk.create_new(&path("b")).unwrap();
     nameless.write_at(b"x", 0).unwrap();
     nameless.sync().unwrap();
+
     disk.crash(Loss::Unsynced);
     assert_eq!(disk.content(&path("a")).unwrap(), b"first");
     assert_eq!(disk.list(Path::new("/d")).unwrap(), ["a"]);
-    assert!(file.write_at(b"late", 0).is_err(), "handles die with the machine");
+    assert!(file.write_at(b"late", 0).is_err(), "a crash must invalidate open handles");
 }
 
 #[test]
@@ -52,15 +55,19 @@ fn power_cut_may_keep_any_sectors() {
         file.preallocate(2048).unwrap();
         file.sync().unwrap();
         disk.sync_dir(Path::new("/d")).unwrap();
+
+        // With 512-byte sectors, this write covers half a sector, two sectors, and half a sector.
         file.write_at(&[1; 1536], 256).unwrap();
         disk.crash(Loss::Some(seed));
+
         let content = disk.content(&path("a")).unwrap();
         let sectors: Vec<_> = content[256..1792].chunks(256).map(|half| half[0]).collect();
         assert!(content[256..1792].chunks(256).all(|half| half.iter().all(|b| *b == half[0])));
-        assert_eq!((sectors[1], sectors[3]), (sectors[2], sectors[4]), "sectors are whole");
+        assert_eq!((sectors[1], sectors[3]), (sectors[2], sectors[4]), "a sector was torn");
         kept_all += u32::from(sectors.iter().all(|byte| *byte == 1));
         kept_some += u32::from(sectors.contains(&0) && sectors.contains(&1));
     }
+
     assert!(kept_all > 0 && kept_some > 50, "{kept_all} whole, {kept_some} in parts");
 }
 
@@ -70,10 +77,12 @@ fn retried_fsync_does_not_make_data_durable() {
     let file = disk.create_new(&path("a")).unwrap();
     disk.sync_dir(Path::new("/d")).unwrap();
     file.write_at(b"text", 0).unwrap();
+
     disk.fail_syncs(true);
     assert!(file.sync().is_err());
     disk.fail_syncs(false);
     file.sync().unwrap();
+
     disk.crash(Loss::Unsynced);
     assert_eq!(disk.content(&path("a")).unwrap(), b"");
 }
@@ -86,13 +95,17 @@ fn memory_disk_behaves_like_real_disk() {
     for (disk, dir) in disks {
         let kind = |result: std::io::Result<()>| result.unwrap_err().kind();
         let file = |name: &str| dir.join(name);
+
         assert_eq!(kind(disk.list(&dir).map(drop)), ErrorKind::NotFound);
         disk.create_dir_all(&dir).unwrap();
         disk.create_dir_all(&dir).unwrap();
+
         assert_eq!(kind(disk.open(&file("a")).map(drop)), ErrorKind::NotFound);
         let a = disk.create_new(&file("a")).unwrap();
         assert_eq!(kind(disk.create_new(&file("a")).map(drop)), ErrorKind::AlreadyExists);
         assert!(a.is_empty().unwrap());
+
+        // A write beyond the end pads the file with zeros, unless the write is empty.
         a.write_at(b"tail", 6).unwrap();
         assert_eq!(a.read_all().unwrap(), b"\0\0\0\0\0\0tail");
         a.write_at(b"", 99).unwrap();
@@ -100,11 +113,15 @@ fn memory_disk_behaves_like_real_disk() {
         a.set_len(8).unwrap();
         a.preallocate(12).unwrap();
         assert_eq!(a.read_all().unwrap(), b"\0\0\0\0\0\0ta\0\0\0\0");
+
+        // Reads stop at the end of the file.
         let mut buffer = [0; 8];
         assert_eq!(a.read_at(&mut buffer, 10).unwrap(), 2);
         assert_eq!(a.read_at(&mut buffer, 99).unwrap(), 0);
         assert_eq!(kind(a.read_exact_at(&mut buffer, 10)), ErrorKind::UnexpectedEof);
         a.sync().unwrap();
+
+        // Replacing and renaming overwrite an existing file.
         disk::replace(disk, &file("b"), b"one").unwrap();
         disk::replace(disk, &file("b"), b"2").unwrap();
         assert_eq!(disk.open(&file("b")).unwrap().read_all().unwrap(), b"2");
@@ -112,10 +129,13 @@ fn memory_disk_behaves_like_real_disk() {
         disk.sync_dir(&dir).unwrap();
         assert_eq!(disk.list(&dir).unwrap(), ["b"]);
         assert_eq!(disk.open_or_create(&file("b")).unwrap().len().unwrap(), 12);
+
+        // A lock is exclusive until it is dropped.
         let lock = disk.lock(&file("LOCK")).unwrap();
         assert!(lock.is_some() && disk.lock(&file("LOCK")).unwrap().is_none());
         drop(lock);
         assert!(disk.lock(&file("LOCK")).unwrap().is_some());
+
         disk.remove(&file("b")).unwrap();
         assert_eq!(kind(disk.remove(&file("b"))), ErrorKind::NotFound);
         assert!(!disk.exists(&file("b")).unwrap());
@@ -131,6 +151,7 @@ fn files_are_accessible_only_to_their_owner() {
     let files = ["base", "LOCK"].map(|name| dir.path().join(name));
     RealDisk.create_new(&files[0]).unwrap();
     RealDisk.lock(&files[1]).unwrap();
+
     for file in files {
         let mode = std::fs::metadata(&file).unwrap().permissions().mode();
         assert_eq!(mode & 0o077, 0, "{}", file.display());
@@ -153,8 +174,10 @@ fn discarded_file_stays_intact_for_open_readers_and_hard_links() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a");
     let link = dir.path().join("b");
+    // Large enough that `discard` would free the file in several steps.
     let content = vec![7; 9 << 20];
     let create = || RealDisk.create_new(&path).unwrap().write_at(&content, 0).unwrap();
+
     create();
     let reader = RealDisk.open(&path).unwrap();
     RealDisk.discard(&path).unwrap();

@@ -23,11 +23,13 @@ const SECRET: &[u8] = b"subject alice-4711";
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Builds operator keys from names, current key first. "off" disables encryption, and "required"
-/// sets [`OperatorKeys::required`].
+/// Builds the operator's keys from a list of passphrases, with the current key first. Two words are
+/// special: "off" in the first position disables encryption, and "required" sets
+/// [`OperatorKeys::required`].
 fn keys(names: &[&str]) -> OperatorKeys {
     let mut keys = OperatorKeys { cost: Cost(1), ..OperatorKeys::default() };
     keys.required = names.contains(&"required");
+
     let names = names.iter().enumerate();
     for (index, name) in names.filter(|(_, name)| !["off", "required"].contains(name)) {
         let key = Arc::new(Passphrase::new(name.as_bytes().to_vec()).unwrap());
@@ -48,12 +50,15 @@ struct Node {
 
 impl Node {
     fn start(disk: &MemDisk, names: &[&str]) -> Result<Self, Failure> {
+        // Each start gets a different random seed.
         static STARTS: AtomicU8 = AtomicU8::new(0);
         let seed = [STARTS.fetch_add(1, Ordering::Relaxed); 32];
+
         let dir = DataDir::open(Arc::new(disk.clone()), Path::new(DIR), ExpectedOwner::default())?;
         let dir = Arc::new(dir);
         dir.stamp(ClusterId([1; 16]), 1)?;
         let disk = encryption::open(&dir, &keys(names), &|| Ok(seed))?;
+
         let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
         let (log, _) = RaftLog::open(Arc::clone(&disk), &dir.path().join("log"), options)?;
         let state = dir.path().join("state");
@@ -61,12 +66,13 @@ impl Node {
         Ok(Self { disk, log, state })
     }
 
-    /// Adds an entry and its row, both with the secret.
+    /// Appends a log entry, applies it as a row, and runs a checkpoint. Both contain [`SECRET`].
     fn write(&self, index: u64) -> Result<(), Failure> {
         let (sender, saved) = std::sync::mpsc::channel();
         let done = move |outcome| drop(sender.send(outcome));
         self.log.append(index, vec![entry(index)], Box::new(done));
         saved.recv()??;
+
         let mut changes = self.state.begin()?;
         changes.put(key(index), entry(index).to_vec());
         changes.commit(marker(index));
@@ -88,12 +94,14 @@ impl Node {
         Ok(encrypted.change().unwrap().finish()?)
     }
 
-    /// Checks that all rows up to `last` are there, and each entry that is not purged.
+    /// Asserts that the state has the rows 1 to `last`, and that the log has all unpurged entries
+    /// up to `last`.
     fn check(&self, last: u64) {
         assert_eq!(self.state.marker(), Some(marker(last)));
         for index in 1..=last {
             assert_eq!(self.state.view().get(&key(index)).unwrap(), Some(entry(index)));
         }
+
         let log = self.log.state();
         assert_eq!(log.last.or(log.purged.map(|(index, _)| index)), Some(last));
         for (index, found) in self.log.read(0, last + 1, usize::MAX).unwrap() {
@@ -115,7 +123,7 @@ fn marker(index: u64) -> Marker {
     Marker { index, rows: rows.fold(0, u128::wrapping_add), opaque: Bytes::from_static(SECRET) }
 }
 
-/// The files that contain the secret.
+/// Returns the files that contain [`SECRET`] in plaintext.
 fn leaks(disk: &MemDisk) -> Vec<PathBuf> {
     let dirs = ["", "log", "state"].map(|part| Path::new(DIR).join(part));
     let files = dirs
@@ -128,31 +136,33 @@ fn leaks(disk: &MemDisk) -> Vec<PathBuf> {
     files.filter(leaks).collect()
 }
 
-/// A directory that a node has used with these keys, up to entry 3.
+/// Returns the disk of a stopped node that ran with the given keys and wrote entries 1 to 3.
 fn populated_disk(names: &[&str]) -> MemDisk {
     let disk = MemDisk::new();
     let node = Node::start(&disk, names).unwrap();
     node.write(1).unwrap();
     node.state.build_base().unwrap();
     (2..=3).for_each(|index| node.write(index).unwrap());
+
     drop(node);
     disk.crash(Loss::Nothing);
     disk
 }
 
 fn start_error(disk: &MemDisk, names: &[&str]) -> EncryptionError {
-    let Err(error) = Node::start(disk, names) else { panic!("{names:?} open it") };
+    let Err(error) = Node::start(disk, names) else { panic!("the node started with {names:?}") };
     *error.downcast().unwrap()
 }
 
 #[test]
 fn encrypted_files_contain_no_plaintext() {
-    assert!(leaks(&populated_disk(&["off"])).len() > 2, "the search finds what is there");
+    assert!(leaks(&populated_disk(&["off"])).len() > 2, "the search must detect plaintext");
+
     let disk = populated_disk(&["a"]);
     assert!(leaks(&disk).is_empty(), "{:?}", leaks(&disk));
     let node = Node::start(&disk, &["a"]).unwrap();
     node.check(3);
-    assert!(node.disk.encryption().unwrap().change().unwrap().is_complete(), "from the beginning");
+    assert!(node.disk.encryption().unwrap().change().unwrap().is_complete(), "a new directory needs no re-encryption");
 }
 
 #[test]
@@ -162,17 +172,22 @@ fn wrong_or_missing_key_is_refused_with_advice() {
         let error = start_error(&disk, none);
         assert!(error.is_key_error() && error.to_string().contains("no key was given"));
     }
+
     let error = start_error(&disk, &["b", "c"]);
     assert!(matches!(error, EncryptionError::WrongKey { .. }), "{error}");
     assert!(error.to_string().contains("Add that one at the end of the list"), "{error}");
+
+    // A corrupt `KEYS` file and a missing one each have their own error.
     let keys = Path::new(DIR).join("KEYS");
     let copy = disk.fork();
     disk.flip_bit(&keys, 900);
     assert!(matches!(start_error(&disk, &["a"]), EncryptionError::Damaged { .. }));
+
     disk.remove(&keys).unwrap();
     for names in [&[][..], &["a"], &["off", "a"]] {
         assert!(matches!(start_error(&disk, names), EncryptionError::Lost { .. }));
     }
+
     Node::start(&copy, &["a"]).unwrap().check(3);
 }
 
@@ -184,6 +199,7 @@ fn encrypted_file_round_trips_and_truncation_is_visible() {
     let keyring = Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]));
     let disk = EncryptedDisk::new(Arc::new(raw_disk.clone()), keyring);
     let content: Vec<u8> = (0..9_000_u32).map(|offset| (offset / 251 + offset) as u8).collect();
+
     for piece in [1_000, 4_096, 9_000] {
         let file = disk.open_or_create(path).unwrap();
         file.set_len(0).unwrap();
@@ -192,6 +208,7 @@ fn encrypted_file_round_trips_and_truncation_is_visible() {
             let file = if index == 0 { Arc::clone(&file) } else { disk.open(path).unwrap() };
             file.write_at(bytes, (index * piece) as u64).unwrap();
         }
+
         let file = disk.open(path).unwrap();
         assert_eq!(file.read_all().unwrap(), content, "in pieces of {piece}");
         for (offset, len) in [(0, 1), (4_095, 2), (4_096, 4_096), (8_999, 1), (100, 8_000)] {
@@ -199,21 +216,23 @@ fn encrypted_file_round_trips_and_truncation_is_visible() {
             file.read_exact_at(&mut found, offset as u64).unwrap();
             assert_eq!(found, content[offset..offset + len]);
         }
+
         assert_eq!(file.read_at(&mut [0; 9], 9_000).unwrap(), 0);
         assert_eq!(file.read_at(&mut [0; 9], 8_995).unwrap(), 5);
-        assert!(file.write_at(b"x", 5).is_err(), "it only grows at its end");
+        assert!(file.write_at(b"x", 5).is_err(), "an encrypted file must be append-only");
     }
+
     let intact = raw_disk.content(path).unwrap();
     for len in (0..intact.len()).step_by(7) {
         raw_disk.damage(path, |bytes| bytes.truncate(len));
         // The read must fail or return different content.
         let read = disk.open(path).and_then(|file| file.read_all());
-        assert!(read.is_err() || read.is_ok_and(|found| found != content), "cut at {len}");
+        assert!(read.is_err() || read.is_ok_and(|found| found != content), "length {len}");
         raw_disk.damage(path, |bytes| bytes.clone_from(&intact));
     }
 }
 
-/// Releases that don't know encrypted files refuse their directory by its format.
+/// An encrypted directory has format 3, so releases without encryption support refuse to open it.
 #[test]
 fn the_stamp_makes_older_releases_refuse_encrypted_files() {
     let format = |disk: &MemDisk| {
@@ -225,8 +244,9 @@ fn the_stamp_makes_older_releases_refuse_encrypted_files() {
     assert!(!matches!(format(&populated_disk(&["a"])), Err(DataDirError::NewerFormat { .. })));
 }
 
-/// Changes a directory's keys from `before` to `after`, with a power cut at every disk call. Once
-/// the change is complete, the keys in `last` must open the directory.
+/// Restarts a node that ran with `old_keys` with `transition_keys`, and cuts the power at each disk
+/// call of the re-encryption. Once that is complete, `final_keys` must open the directory.
+/// `ends_encrypted` is whether the files must then be free of plaintext.
 fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], ends_encrypted: bool) {
     let original = populated_disk(before);
     for loss in [Loss::Unsynced, Loss::Nothing, Loss::Some(7), Loss::Some(0xbeef)] {
@@ -241,6 +261,7 @@ fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], ends_e
             let stopped = disk.stopped();
             assert!(stopped || changed.is_ok(), "{changed:?}");
             disk.crash(loss);
+
             // After the crash, the same keys open the directory, and the change resumes.
             let node = Node::start(&disk, after)
                 .unwrap_or_else(|error| panic!("{after:?}, {loss:?} at call {calls}: {error}"));
@@ -251,10 +272,12 @@ fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], ends_e
             node.check(4);
             drop(node);
             disk.crash(Loss::Unsynced);
+
             assert_eq!(leaks(&disk).is_empty(), ends_encrypted, "{:?}", leaks(&disk));
             Node::start(&disk, last).unwrap().check(4);
+
             if !stopped {
-                assert!(calls > 20, "only {calls} calls: what was cut?");
+                assert!(calls > 20, "only {calls} crash points were tested");
                 break;
             }
         }
@@ -283,10 +306,12 @@ fn key_rotation_replaces_old_files_and_invalidates_old_key() {
     let node = Node::start(&disk, &["b", "a"]).unwrap();
     let change = || node.disk.encryption().unwrap().change().unwrap();
     assert!(!change().is_complete() && change().outdated() > 0);
-    assert!(node.replace_files().unwrap(), "one base, and a purge");
+
+    assert!(node.replace_files().unwrap(), "one base build and one purge must suffice");
     assert!(change().is_complete() && change().outdated() == 0);
     drop(node);
     disk.crash(Loss::Nothing);
+
     assert!(matches!(start_error(&disk, &["a"]), EncryptionError::WrongKey { .. }));
     Node::start(&disk, &["b"]).unwrap().check(3);
 }
@@ -314,6 +339,7 @@ fn plaintext_file_in_encrypted_directory_is_refused() {
         files.extend(plaintext_disk.list(&part).unwrap().iter().map(|name| part.join(name)));
     }
     assert!(files.len() > 3, "{files:?}");
+
     for encrypted in [populated_disk(&["a"]), converted_disk()] {
         for (file, names) in files.iter().flat_map(|path| [(path, &["a"][..]), (path, &["b", "a"])])
         {
@@ -321,11 +347,14 @@ fn plaintext_file_in_encrypted_directory_is_refused() {
             write_file(&disk, file, &plaintext_disk.content(file).unwrap());
             let error = start_error(&disk, names);
             assert!(matches!(&error, EncryptionError::Clear { file: f } if f == file), "{error}");
+
             let dir =
                 DataDir::open(Arc::new(disk), Path::new(DIR), ExpectedOwner::default()).unwrap();
             let copies = encryption::open_copies(&dir, &keys(names), &|| Ok([1; 32]));
             assert!(matches!(copies, Err(EncryptionError::Clear { .. })));
         }
+
+        // The sled directory of an early release counts as plaintext, too.
         let disk = encrypted.fork();
         disk.create_dir_all(&Path::new(DIR).join("state/rows-000001")).unwrap();
         assert!(matches!(start_error(&disk, &["a"]), EncryptionError::Clear { .. }));
@@ -340,13 +369,16 @@ fn plaintext_file_added_after_startup_is_refused() {
     for disk in [populated_disk(&["off"]), converted_disk()] {
         let node = Node::start(&disk, &["a"]).unwrap();
         while !node.replace_files().unwrap() {}
+
         disk.create_dir_all(log).unwrap();
         let file = log.join("log-0000000000000001");
         write_file(&disk, &file, &plaintext_disk.content(&segment).unwrap());
+
         let error = node.disk.open(&file).unwrap().read_all().unwrap_err();
         assert!(error.to_string().contains("not encrypted"), "{error}");
+
         let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
-        let Err(error) = RaftLog::open(node.disk, log, options) else { panic!("it is read") };
+        let Err(error) = RaftLog::open(node.disk, log, options) else { panic!("the plaintext log was opened") };
         assert!(error.to_string().contains("not encrypted"), "{error}");
     }
 }
@@ -373,11 +405,16 @@ fn key_change_waits_for_login_history_to_be_rekeyed() {
     let logins = Path::new(DIR).join("logins");
     disk.create_dir_all(&logins).unwrap();
     write_file(&disk, &logins.join("KEY"), &[7; 32]);
+
+    // The change can't finish while the history's key file is in plaintext.
     let node = Node::start(&disk, &["a"]).unwrap();
     assert!(!node.replace_files().unwrap());
+
+    // Nor can it finish while `REKEYING` exists, even though the key file is now encrypted.
     write_file(&disk, &logins.join("REKEYING"), b"");
     jeton_storage::disk::replace(node.disk.as_ref(), &logins.join("KEY"), &[8; 33]).unwrap();
     assert!(!node.replace_files().unwrap());
+
     disk.remove(&logins.join("REKEYING")).unwrap();
     assert!(node.replace_files().unwrap());
 }

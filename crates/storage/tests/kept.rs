@@ -1,7 +1,8 @@
 //! State directories written by earlier releases must open in every later release, with all rows.
 //!
-//! `kept/state-<commit>.tar.gz` is the `state` directory of a node that was used and stopped: a few
-//! families, one rotated and one revoked, a record with a value above 8 KiB, a base file.
+//! Each fixture `kept/state-<commit>.tar.gz` is the `state` directory of a stopped node that was
+//! built from that commit. It has a base file and a little data, such as a rotated family, a
+//! revoked family, and a record with a value above 8 KiB.
 
 use std::path::Path;
 use std::process::Command;
@@ -29,11 +30,12 @@ fn sled_rows_from_commit_3aa9240_are_imported() {
         rows: 35,
         kinds: &[("family", 3), ("cutoff", 1), ("record", 1)],
     });
-    assert!(!path.path().join("state/rows-000001").exists(), "they are taken over once");
+    assert!(!path.path().join("state/rows-000001").exists(), "the import must remove the sled directory");
 }
 
-/// The fixture has a family on a grant and its child, a code that retained its value, a record with
-/// an idle lifetime, a session with authentication details, and the grant's revocation.
+/// The fixture contains a family that belongs to a grant, a child of that family, an authorization
+/// code that retained its value, a record with an idle lifetime, a session with authentication
+/// details, and the grant's revocation.
 #[test]
 fn rows_with_added_fields_from_commit_029ef9d_are_readable() {
     assert_opens_intact(&Fixture {
@@ -67,7 +69,7 @@ fn signal_rows_from_commit_3c318f5_are_readable() {
     });
 }
 
-/// Keys of the Redis protocol of each type, and a database that was flushed.
+/// The fixture contains a Redis key of each data type, and a Redis database that was flushed.
 #[test]
 fn redis_rows_from_commit_e85c0a5_are_readable() {
     assert_opens_intact(&Fixture {
@@ -84,34 +86,39 @@ fn assert_opens_intact(fixture: &Fixture) -> tempfile::TempDir {
 }
 
 fn assert_opens_with(fixture: &Fixture, engines: [StateEngine; 2]) -> tempfile::TempDir {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let file = format!("tests/kept/state-{}.tar.gz", fixture.commit);
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
     let unpacked = Command::new("tar").arg("-xzf").arg(file).arg("-C").arg(dir.path()).status();
     assert!(unpacked.expect("tar runs").success());
     let path = dir.path().join("state");
-    // The second round opens the files as this release has converted them.
+
+    // Open the directory twice. The first open may convert the files, and the second reads the
+    // result.
     for engine in engines {
         let options = StateOptions { engine, ..StateOptions::default() };
         let disk = Arc::new(RealDisk);
-        let (state, report) = State::open(disk, &path, options).expect("it opens");
+        let (state, report) = State::open(disk, &path, options).expect("the fixture opens");
         assert_eq!(state.serving_engine(), engine);
         assert_eq!((report.findings, report.rebuilt), (vec![], false));
-        assert_eq!(report.applied.expect("a marker").index, fixture.applied);
-        let all = state.view().scan(&[0], &[0xff], usize::MAX).expect("rows");
+        assert_eq!(report.applied.expect("the state has a marker").index, fixture.applied);
+
+        let all = state.view().scan(&[0], &[0xff], usize::MAX).expect("the scan succeeds");
         assert_eq!((all.len() as u64, report.rows), (fixture.rows, Some(fixture.rows)));
         for (kind, rows) in fixture.kinds {
             let found = all.iter().filter(|(key, _)| inspect::kind_name(key) == *kind).count();
             assert_eq!(found, *rows, "{kind}");
         }
+
         for (key, value) in &all {
-            inspect::check(key, value).expect("a good row");
+            inspect::check(key, value).expect("the row is valid");
         }
         if let Some(base) = state.base() {
             assert!(
-                BaseReader::verify(&RealDisk, &base.path).expect("a good base") == fixture.rows
+                BaseReader::verify(&RealDisk, &base.path).expect("the base is intact") == fixture.rows
             );
         }
     }
+
     dir
 }

@@ -1,4 +1,5 @@
-//! The Raft log against an in-memory model, power cuts, kill -9, flipped bits and failing disks.
+//! Tests the Raft log against an in-memory model, with power cuts, kill -9, flipped bits and
+//! failing disks.
 
 mod basics;
 mod crash;
@@ -17,7 +18,8 @@ use jeton_storage::disk::{Disk, MemDisk};
 use jeton_storage::encryption::{EncryptedDisk, Keyring};
 use jeton_storage::log::{LogError, LogOptions, LogReport, RaftLog, WriteCallback};
 
-/// Returns options without threads and with small segments, so that a few entries span several.
+/// Returns options for a log without background threads. Its segments are so small that a few
+/// entries fill several of them.
 fn small_options() -> LogOptions {
     LogOptions { segment_bytes: 4096, cache_bytes: 512, inline: true, ..LogOptions::default() }
 }
@@ -42,8 +44,8 @@ fn encrypted(test: fn()) {
     KEYRING.set(None);
 }
 
-/// Returns `count`, or an eighth of it for an encrypted log, since the plaintext run covers the
-/// rest.
+/// Returns the number of iterations for a test: `count` for a plaintext log, and an eighth of
+/// `count` for an encrypted log. The plaintext run already covers the logic that both share.
 fn scale_iterations(count: u64) -> u64 {
     if KEYRING.with_borrow(Option::is_some) { count.div_ceil(8) } else { count }
 }
@@ -72,7 +74,8 @@ fn append(log: &RaftLog, first: u64, entries: &[Bytes]) -> Result<(), LogError> 
     wait(|done| log.append(first, entries.to_vec(), done))
 }
 
-/// Returns an entry whose content is unique to `index` and `time`.
+/// Returns an entry of at least `len` bytes. `version` distinguishes different entries that are
+/// written at the same index.
 fn entry(index: u64, time: u64, len: usize) -> Bytes {
     let text = format!("entry {index} of {time} ");
     text.bytes().cycle().take(len.max(text.len())).collect()
@@ -86,17 +89,18 @@ fn entries(first: u64, count: u64) -> Vec<Bytes> {
 fn read_all(log: &RaftLog) -> Vec<(u64, Bytes)> {
     let state = log.state();
     let Some((first, last)) = state.first.zip(state.last) else { return Vec::new() };
+
     let mut found = Vec::new();
     let mut next = first;
     while next <= last {
         let batch = log.read(next, last + 1, 300).unwrap();
-        next = batch.last().expect("a range with entries gives one at least").0 + 1;
+        next = batch.last().expect("a non-empty range returns an entry").0 + 1;
         found.extend(batch);
     }
     found
 }
 
-/// The segment files, oldest first.
+/// Returns the paths of the segment files, oldest first.
 fn segments(disk: &MemDisk) -> Vec<std::path::PathBuf> {
     let names = disk.list(dir()).unwrap();
     names.iter().filter(|name| name.starts_with("log-")).map(|name| dir().join(name)).collect()

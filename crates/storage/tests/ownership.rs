@@ -31,7 +31,8 @@ struct Node {
 }
 
 impl Node {
-    /// Runs the startup steps that precede Raft: stamp, open, check and claim.
+    /// Starts a node up to the point where Raft would begin: stamps the data directory, opens the
+    /// log, checks that the log and the state belong to the directory, and records their owner.
     fn start(
         disk: &MemDisk,
         incarnation_byte: u8,
@@ -40,15 +41,18 @@ impl Node {
         let shared = || -> Arc<dyn Disk> { Arc::new(disk.clone()) };
         let data = DataDir::open(shared(), dir(), ExpectedOwner::default())?;
         data.stamp(CLUSTER, 3)?;
+
         let log_dir = log_dir();
         let state_dir = state_dir();
         let parts = NodeDirs { dir: &data, log: &log_dir, state: &state_dir };
         parts.check_log_exists()?;
+
         let source =
             |source| OwnershipError::Io { operation: "create", path: state_dir.clone(), source };
         disk.create_dir_all(&state_dir).map_err(source)?;
         let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
         let (log, _) = RaftLog::open(shared(), &log_dir, options)?;
+
         parts.check(&log, state_has_rows)?;
         parts.claim(&log, Incarnation([incarnation_byte; 16]))?;
         Ok(Self { data, log })
@@ -79,7 +83,7 @@ fn remove(disk: &MemDisk, part: &Path) {
 
 fn start_error(disk: &MemDisk, state_has_rows: bool) -> OwnershipError {
     match Node::start(disk, 9, state_has_rows) {
-        Ok(node) => panic!("it goes on, at term {:?}", node.term()),
+        Ok(node) => panic!("the node started unexpectedly, at term {:?}", node.term()),
         Err(error) => error,
     }
 }
@@ -100,14 +104,16 @@ fn a_lost_log_is_distinguished_from_a_new_one() {
     remove(&disk, &log_dir());
     remove(&disk, &state_dir());
     let before = disk.list(dir()).unwrap();
+
     let error = start_error(&disk, false);
     assert!(matches!(error, OwnershipError::LogLost { node: 3, cluster: CLUSTER, .. }), "{error}");
     let message = error.to_string();
     for word in ["/srv/jeton/log", "cluster remove 3", "empty /srv/jeton", "cluster add"] {
         assert!(message.contains(word), "{word}: {message}");
     }
-    assert_eq!(disk.list(dir()).unwrap(), before, "a refused start makes nothing");
-    assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }), "again");
+
+    assert_eq!(disk.list(dir()).unwrap(), before, "a refused start must not create files");
+    assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }), "second start");
 }
 
 #[test]
@@ -115,11 +121,14 @@ fn log_without_files_or_records_is_reported_as_lost() {
     let disk = disk_after_vote();
     let segment = log_dir().join("log-0000000000000001");
     let intact = disk.content(&segment).unwrap();
-    // All bytes behind the header are zeros: that is what an unused segment looks like.
+
+    // Zero all bytes after the 64-byte header, so that the segment looks unused.
     disk.damage(&segment, |bytes| bytes[64..].fill(0));
     assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }));
+
     disk.damage(&segment, |bytes| bytes.clone_from(&intact));
     assert_eq!(Node::start(&disk, 2, false).unwrap().term(), Some(1));
+
     for name in disk.list(&log_dir()).unwrap() {
         disk.remove(&log_dir().join(name)).unwrap();
     }
@@ -139,10 +148,12 @@ fn node_with_lost_state_can_start_from_its_log() {
 fn parts_of_another_directory_are_refused() {
     let other = MemDisk::new();
     Node::start(&other, 8, false).unwrap().vote(5).unwrap();
+
     for (part, name) in [(log_dir(), "log-0000000000000001"), (state_dir(), "OWNER")] {
         let disk = disk_after_vote();
         let foreign = other.content(&part.join(name)).unwrap();
         disk.damage(&part.join(name), |bytes| bytes.clone_from(&foreign));
+
         let error = start_error(&disk, true);
         assert!(
             matches!(&error, OwnershipError::Exchanged { part: p, .. } if *p == part),
@@ -150,7 +161,8 @@ fn parts_of_another_directory_are_refused() {
         );
         assert!(error.to_string().contains("cluster remove 3"), "{error}");
     }
-    // A state with rows but without an owner file.
+
+    // A state that has rows but no `OWNER` file is refused, too.
     let disk = disk_after_vote();
     disk.remove(&state_dir().join("OWNER")).unwrap();
     assert!(matches!(start_error(&disk, true), OwnershipError::Exchanged { .. }));
@@ -162,9 +174,12 @@ fn stale_stamp_with_a_used_log_is_refused() {
     let data = DataDir::open(Arc::new(disk.clone()), dir(), ExpectedOwner::default()).unwrap();
     data.stamp(CLUSTER, 3).unwrap();
     drop(data);
+
+    // Save the stamp before it has an incarnation, and restore it after the node has voted.
     let before = disk.content(&dir().join("STAMP")).unwrap();
     Node::start(&disk, 1, false).unwrap().vote(1).unwrap();
     disk.damage(&dir().join("STAMP"), |bytes| bytes.clone_from(&before));
+
     let error = start_error(&disk, false);
     assert!(matches!(error, OwnershipError::OldStamp { .. }), "{error}");
 }
@@ -173,18 +188,22 @@ fn stale_stamp_with_a_used_log_is_refused() {
 fn every_segment_records_its_owner() {
     let disk = disk_after_vote();
     let node = Node::start(&disk, 2, false).unwrap();
+
+    // Fill several segments, and then purge the first one.
     for index in 0..8 {
         let (sender, receiver) = mpsc::channel();
         let entry = vec![Bytes::from(vec![1; 2000])];
         node.log.append(index, entry, Box::new(move |saved| sender.send(saved).unwrap()));
         receiver.recv().unwrap().unwrap();
     }
+
     let (sender, receiver) = mpsc::channel();
     let log_id = Bytes::from_static(b"id");
     node.log.purge(6, log_id, Box::new(move |saved| sender.send(saved).unwrap()));
     receiver.recv().unwrap().unwrap();
     drop(node);
-    assert!(!disk.exists(&log_dir().join("log-0000000000000001")).unwrap(), "it was purged");
+
+    assert!(!disk.exists(&log_dir().join("log-0000000000000001")).unwrap(), "the first segment must be purged");
     assert_eq!(Node::start(&disk, 3, true).unwrap().term(), Some(1));
 }
 
@@ -201,15 +220,19 @@ fn node_restarts_and_keeps_its_vote_after_any_power_cut() {
             let voted = Node::start(&disk, 1, false).is_ok_and(|node| node.vote(1).is_ok());
             let stopped = disk.stopped();
             disk.crash(loss);
+
             let fail = |error| panic!("{loss:?} at call {calls}: {error}");
             let node = Node::start(&disk, 2, false).unwrap_or_else(fail);
-            assert!(!voted || node.term() == Some(1), "{loss:?} at call {calls}: it forgot");
+            assert!(!voted || node.term() == Some(1), "{loss:?} at call {calls}: vote lost");
             node.vote(2).unwrap();
             drop(node);
+
+            // Losing the log after that restart must be detected.
             disk.crash(loss);
             remove(&disk, &log_dir());
             remove(&disk, &state_dir());
             assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }));
+
             if !stopped {
                 break;
             }

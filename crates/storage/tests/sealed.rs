@@ -13,6 +13,7 @@ use jeton_storage::encrypted_backup::{
 const LOW_COST: Cost = Cost(4);
 const FRAME_BYTES: usize = 64 * 1024;
 const HEADER_BYTES: usize = 79;
+/// The size of an encrypted frame, including its 16-byte authentication tag.
 const SEALED_FRAME_BYTES: usize = FRAME_BYTES + 16;
 
 fn passphrase(text: &str) -> Passphrase {
@@ -27,7 +28,7 @@ fn file(content: &[u8]) -> Arc<dyn DiskFile> {
     file
 }
 
-/// Bytes that differ from frame to frame.
+/// Returns `len` bytes of test data in which no two frames are equal.
 fn plaintext(len: usize) -> Vec<u8> {
     (0..len).map(|offset| (offset / 251 + offset) as u8).collect()
 }
@@ -65,10 +66,13 @@ fn plaintext_of_any_length_round_trips() {
         let plaintext = plaintext(len);
         let content = encrypt(&plaintext, 10_007);
         assert_eq!(read(&content, "right").unwrap(), plaintext, "{len} bytes");
-        assert_eq!(content, encrypt(&plaintext, FRAME_BYTES), "pieces make no difference");
+        assert_eq!(content, encrypt(&plaintext, FRAME_BYTES), "the write size must not matter");
+
         let frames = len.div_ceil(FRAME_BYTES).max(1);
         assert_eq!(content.len(), HEADER_BYTES + len + 16 * frames);
         assert!(is_sealed(file(&content).as_ref()).unwrap());
+
+        // The first 16 bytes of the plaintext must not appear in the file.
         let plain = plaintext.windows(16).next();
         assert!(plain.is_none_or(|plain| content.windows(16).all(|part| part != plain)));
     }
@@ -79,20 +83,22 @@ fn any_offset_can_be_read_directly() {
     let plaintext = plaintext(3 * FRAME_BYTES + 5);
     let content = encrypt(&plaintext, FRAME_BYTES);
     let opened = SealedFile::open(file(&content), &passphrase("right")).unwrap();
+
     for offset in [3 * FRAME_BYTES, FRAME_BYTES - 3, 0, 2 * FRAME_BYTES + 9] {
         let mut piece = [0; 5];
         opened.read_exact_at(&mut piece, offset as u64).unwrap();
         assert_eq!(piece, plaintext[offset..offset + 5], "at {offset}");
     }
-    assert_eq!(opened.read_at(&mut [0; 5], plaintext.len() as u64).unwrap(), 0, "the end");
-    assert!(opened.write_at(b"x", 0).is_err(), "it is for reading");
+
+    assert_eq!(opened.read_at(&mut [0; 5], plaintext.len() as u64).unwrap(), 0, "end of file");
+    assert!(opened.write_at(b"x", 0).is_err(), "the file must be read-only");
 }
 
 #[test]
 fn another_passphrase_is_distinguished_from_damage() {
     let content = encrypt(&plaintext(100), 100);
     assert!(matches!(read(&content, "wrong"), Err(SealedError::Passphrase)));
-    assert!(Passphrase::new(Vec::new()).is_none(), "an empty one is none");
+    assert!(Passphrase::new(Vec::new()).is_none(), "an empty passphrase must be refused");
     assert_eq!(format!("{:?}", passphrase("right")), "Passphrase(…)");
 }
 
@@ -102,6 +108,7 @@ fn every_flipped_bit_is_noticed() {
     let content = encrypt(&plaintext, FRAME_BYTES);
     let header = 0..HEADER_BYTES;
     let frames = (HEADER_BYTES..content.len()).step_by(997).chain([content.len() - 1]);
+
     for offset in header.chain(frames) {
         let mut flipped = content.clone();
         flipped[offset] ^= 1 << (offset % 8);
@@ -124,6 +131,7 @@ fn truncation_at_any_length_is_detected() {
     let content = encrypt(&plaintext(2 * FRAME_BYTES + 300), FRAME_BYTES);
     let ends_of_frames = [0, 1, 2].map(|frames| HEADER_BYTES + frames * SEALED_FRAME_BYTES);
     let cuts = (0..content.len()).step_by(1_009).chain(0..HEADER_BYTES + 20).chain(ends_of_frames);
+
     for len in cuts {
         let error = read(&content[..len], "right").unwrap_err();
         let detected = matches!(
@@ -132,6 +140,7 @@ fn truncation_at_any_length_is_detected() {
         );
         assert!(detected, "{len} bytes: {error}");
     }
+
     let longer = [&content[..], &[0; 40]].concat();
     assert!(matches!(read(&longer, "right"), Err(SealedError::Frame { .. })));
 }
@@ -142,18 +151,22 @@ fn reordered_missing_and_foreign_frames_are_detected() {
     let frame_range = |frame: usize| {
         HEADER_BYTES + frame * SEALED_FRAME_BYTES..HEADER_BYTES + (frame + 1) * SEALED_FRAME_BYTES
     };
+
     let mut swapped = content.clone();
     swapped[frame_range(0)].copy_from_slice(&content[frame_range(1)]);
     swapped[frame_range(1)].copy_from_slice(&content[frame_range(0)]);
     assert!(matches!(read(&swapped, "right"), Err(SealedError::Frame { .. })));
+
     let dropped = [&content[..HEADER_BYTES], &content[frame_range(1).start..]].concat();
     assert!(matches!(read(&dropped, "right"), Err(SealedError::Frame { .. })));
-    // Encrypt the same plaintext with the same passphrase, but a different salt.
+
+    // Splice in a frame from a file with the same plaintext and passphrase, but a different salt.
     let other = file(&[]);
     let mut writer =
         SealedWriter::begin(Arc::clone(&other), &passphrase("right"), [8; 32], LOW_COST).unwrap();
     writer.write(&plaintext(3 * FRAME_BYTES)).unwrap();
     writer.finish().unwrap();
+
     let mut grafted = content.clone();
     grafted[frame_range(1)].copy_from_slice(&other.read_all().unwrap()[frame_range(1)]);
     assert!(matches!(read(&grafted, "right"), Err(SealedError::Frame { .. })));
@@ -169,20 +182,26 @@ fn tampered_header_or_excessive_cost_is_refused() {
         hostile[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&crc);
         read(&hostile, "right").unwrap_err()
     };
+
+    // Byte 9 of the header is the version's low byte, byte 10 the cost, and byte 11 begins the
+    // salt.
     for cost in [0, 19, 63, 255] {
         assert!(matches!(error_with_byte(10, cost), SealedError::TooCostly { .. }));
     }
     assert!(matches!(error_with_byte(9, 2), SealedError::Newer { version: 2 }));
+
     // The derived keys depend on every byte of the header.
     assert!(matches!(error_with_byte(10, 5), SealedError::Passphrase));
     assert!(matches!(error_with_byte(11, 0), SealedError::Passphrase));
+
     let too_much =
         SealedWriter::begin(file(&[]), &passphrase("right"), [7; 32], Cost(19)).err().unwrap();
     assert_eq!(too_much.kind(), io::ErrorKind::InvalidInput);
 }
 
-/// Another program generated the golden bytes of version 1 from the description in
-/// `docs/reference/backup.md`, with a known passphrase and salt. They must stay readable forever.
+/// An independent implementation generated [`GOLDEN`] from the description of version 1 in
+/// `docs/reference/backup.md`, with a known passphrase and salt. Backups in this format must stay
+/// readable forever.
 #[test]
 fn encrypted_bytes_match_the_documented_format() {
     let content = encrypt(b"hello", 5);

@@ -28,9 +28,11 @@ use jeton_storage::state::{Marker, State, StateEngine, StateOptions};
 use story::store::Store;
 use story::{Story, run};
 
-/// Transcript lines between restarts, so that some replies come from memory and some from files.
+/// The number of transcript lines between two restarts. With a few lines, some replies are computed
+/// from memory and some from files.
 const LINES_PER_RESTART: u32 = 4;
-/// Opening sled takes longer, so it is reopened less often. Checkpoints are as frequent.
+/// The number of transcript lines between two restarts with sled, which is slow to open.
+/// Checkpoints still run every [`LINES_PER_RESTART`] lines.
 const LINES_PER_SLED_RESTART: u32 = 64;
 /// Decoding limit for the state machine's counters, far above their actual size.
 const META_BYTES_MAX: usize = 4_096;
@@ -53,6 +55,7 @@ impl DiskStore {
         let has_space = RealDisk.free_bytes(ram_disk).is_ok_and(|bytes| bytes > 1 << 30);
         let dir = if has_space { tempfile::tempdir_in(ram_disk) } else { tempfile::tempdir() };
         let dir = dir.unwrap();
+
         let mut disk =
             Self { dir, state: None, engine, machine: Machine::new(), lines: 0, open_count: 0 };
         disk.open();
@@ -69,9 +72,10 @@ impl DiskStore {
             StateOptions { engine: self.engine, memory_bytes: 1 << 20, ..StateOptions::default() };
         let (state, report) = State::open(Arc::new(RealDisk), self.dir.path(), options).unwrap();
         assert_eq!(report.findings, []);
+
         self.machine = report.applied.map_or_else(Machine::new, |marker| {
             let meta = codec::decode::<Meta>(&marker.opaque, META_BYTES_MAX).unwrap();
-            assert_eq!(marker.rows, meta.rows, "the rows are those of the marker");
+            assert_eq!(marker.rows, meta.rows, "the marker and the machine must have the same digest");
             Machine::restore(&meta)
         });
         self.state = Some(state);
@@ -112,11 +116,13 @@ impl Store for DiskStore {
         if self.lines.is_multiple_of(LINES_PER_RESTART) {
             self.state().checkpoint(&|_| Ok(())).unwrap();
             assert_eq!(self.state().serving_engine(), self.engine);
+
             if self.engine == StateEngine::Sled
                 && !self.lines.is_multiple_of(LINES_PER_SLED_RESTART)
             {
                 return;
             }
+
             self.state().close();
             self.state = None;
             self.open();
@@ -129,10 +135,12 @@ fn check(path: &Path, engine: StateEngine) {
     let text = std::fs::read_to_string(path).unwrap();
     let mut story = Story::over(DiskStore::new(engine));
     let output = run(&text, &mut story);
+
     for (line, (want, got)) in text.lines().zip(output.lines()).enumerate() {
         assert_eq!(want, got, "{name}, line {}", line + 1);
     }
-    assert_eq!(text.lines().count(), output.lines().count(), "{name} ends elsewhere");
+    assert_eq!(text.lines().count(), output.lines().count(), "{name} has a different line count");
+
     let has_restarted = story.store().open_count > 2;
     assert!(has_restarted || engine == StateEngine::Sled, "{name} ran without a restart");
 }
@@ -144,6 +152,7 @@ fn check_part(part: usize) {
     let mut paths: Vec<_> = found.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert!(paths.len() > 40, "the transcripts have moved");
+
     for path in paths.iter().skip(part).step_by(4) {
         check(path, StateEngine::Native);
         check(path, StateEngine::Sled);

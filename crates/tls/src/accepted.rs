@@ -1,6 +1,6 @@
-//! Incoming connections. The first byte shows whether a caller speaks TLS. The handshake runs as
-//! part of the first read, so a slow caller delays no other. Its deadline is that of the
-//! connection's [`Probation`].
+//! Incoming connections. The first byte that a caller sends shows whether it uses TLS. The TLS
+//! handshake runs during the connection's first read, and not in the accept loop, so a slow caller
+//! doesn't delay other callers. The connection's [`Probation`] sets the deadline for the handshake.
 //!
 //! ```text
 //!  undecided ─┬─ first byte of TLS ─▶ handshake ─▶ with TLS
@@ -32,11 +32,11 @@ use crate::probation::Probation;
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 /// First bytes of an HTTP/2 connection.
 const HTTP2_PREFIX: &[u8] = b"PRI";
-/// First byte of a Redis client.
+/// The first byte of a request in the Redis protocol.
 const REDIS_PREFIX: &[u8] = b"*";
 /// Timeout for sending the error response to a refused caller.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Message to callers without TLS, if TLS is required.
+/// The error message for callers that connect without TLS to a port that requires it.
 const TLS_ONLY: &str = "this port speaks TLS only";
 
 /// The result of a caller's TLS handshake. It is set before the first request is read.
@@ -44,13 +44,13 @@ const TLS_ONLY: &str = "this port speaks TLS only";
 pub struct Handshake(OnceLock<Option<Certificate>>);
 
 impl Handshake {
-    /// Whether the connection is encrypted.
+    /// Returns whether the connection has completed a TLS handshake.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.0.get().is_some()
     }
 
-    /// The verified certificate of the caller, if it presented one.
+    /// Returns the caller's verified certificate, if the caller presented one.
     #[must_use]
     pub fn certificate(&self) -> Option<&Certificate> {
         self.0.get()?.as_ref()
@@ -61,11 +61,12 @@ impl Handshake {
 pub struct IncomingConnection {
     state: State,
     probation: Option<Arc<Probation>>,
-    /// Runs until the probation is over, and returns whether it has failed.
+    /// A future that resolves when the probation is over: to `true` if the connection must be
+    /// closed. `None` if no probation is in progress.
     probation_outcome: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     handshake: Arc<Handshake>,
     callers: Callers,
-    /// The certificates that are revoked now.
+    /// The port's current list of revoked certificates, which a reload replaces.
     revoked: Arc<ArcSwap<RevokedCertificates>>,
 }
 
@@ -77,13 +78,13 @@ enum State {
 }
 
 impl IncomingConnection {
-    /// A connection without TLS.
+    /// Wraps a TCP connection that never uses TLS.
     #[must_use]
     pub fn plain(stream: TcpStream) -> Self {
         Self::new(State::Open(Box::new(stream)))
     }
 
-    /// A connection of a simulation, without TLS.
+    /// Wraps a connection of a simulated network, without TLS.
     #[must_use]
     pub fn simulated(stream: Box<dyn network::Stream>) -> Self {
         Self::new(State::Open(stream))
@@ -100,6 +101,8 @@ impl IncomingConnection {
         }
     }
 
+    /// Wraps a TCP connection whose first byte will show whether it uses TLS. If `required` is set,
+    /// a caller without TLS is refused.
     pub(crate) fn undecided(
         stream: TcpStream,
         server: Arc<ServerConfig>,
@@ -123,7 +126,8 @@ impl IncomingConnection {
         Arc::clone(&self.handshake)
     }
 
-    /// Puts the connection on probation. If the probation fails, all reads and writes fail.
+    /// Puts the connection on [`Probation`]. If it times out or is evicted before its caller has
+    /// identified itself, all further reads and writes fail.
     #[must_use]
     pub fn on_probation(mut self, probation: Arc<Probation>) -> Self {
         self.probation = Some(Arc::clone(&probation));
@@ -131,7 +135,8 @@ impl IncomingConnection {
         self
     }
 
-    /// Waits until the handshake is over, if there is one.
+    /// Waits until the TLS handshake has finished, or until the connection turns out not to use
+    /// TLS.
     ///
     /// # Errors
     /// Fails if the handshake failed or the connection was closed.
@@ -139,13 +144,15 @@ impl IncomingConnection {
         std::future::poll_fn(|cx| self.poll_open(cx)).await
     }
 
-    /// Fails if the connection's probation has failed, and wakes the task when it does.
+    /// Returns an error if the connection has failed its probation. While the probation is in
+    /// progress, registers the task to be woken when it is over.
     fn check_probation(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let Some(Poll::Ready(failed)) =
             self.probation_outcome.as_mut().map(|outcome| outcome.as_mut().poll(cx))
         else {
             return Ok(());
         };
+
         self.probation_outcome = None;
         if failed {
             self.state = State::Closed;
@@ -155,16 +162,20 @@ impl IncomingConnection {
         Ok(())
     }
 
-    /// Detects TLS and runs the handshake, unless the connection must close.
+    /// Drives TLS detection and the handshake until the connection is ready for data. Fails if the
+    /// connection has failed its probation, or if the caller's certificate is revoked.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_probation(cx)?;
         let opened = self.poll_handshake(cx);
-        // Check this on every poll, so that callers that only receive are disconnected, too.
+
+        // Check for revocation on writes as well as reads, so that a caller that only receives data
+        // is disconnected, too.
         if self.handshake.certificate().is_some_and(|peer| self.revoked.load().contains(peer)) {
             self.state = State::Closed;
             let message = "its certificate was revoked";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, message)));
         }
+
         opened
     }
 
@@ -176,13 +187,16 @@ impl IncomingConnection {
                 State::Handshaking(accept) => {
                     let stream = ready!(Pin::new(&mut **accept).poll(cx));
                     let stream = stream.map_err(|(error, stream)| {
-                        // TLS has sent the reason, as an alert.
+                        // rustls has already sent the reason as a TLS alert, so the refusal needs
+                        // no message.
                         self.refuse(stream, Vec::new());
                         error
                     })?;
+
                     let chain = stream.get_ref().1.peer_certificates();
                     let certificate = chain.and_then(parse_peer_chain);
-                    // Clients and nodes may have certificates of the same authority.
+                    // The same CA may issue the certificates of clients and nodes. Only a node's
+                    // certificate allows server authentication.
                     if self.callers == Callers::Members
                         && certificate.as_ref().is_none_or(|peer| !peer.allows_server_auth)
                     {
@@ -191,12 +205,15 @@ impl IncomingConnection {
                         let denied = io::Error::new(io::ErrorKind::PermissionDenied, message);
                         return Poll::Ready(Err(denied));
                     }
+
                     // This can't fail: the cell is set only here.
                     let _ = self.handshake.0.set(certificate);
                     if let (Callers::Members, Some(probation)) = (self.callers, &self.probation) {
-                        // A node's certificate identifies it, and members have no limit.
+                        // The certificate has identified the caller as a node, and connections of
+                        // nodes don't count towards the port's limit.
                         probation.release();
                     }
+
                     self.state = State::Open(Box::new(stream));
                 }
                 State::Undecided { stream, .. } => {
@@ -218,6 +235,7 @@ impl IncomingConnection {
     fn detect_tls(&mut self, prefix: &[u8]) -> io::Result<()> {
         let state = std::mem::replace(&mut self.state, State::Closed);
         let State::Undecided { stream, server, required } = state else { return Ok(()) };
+
         match prefix.first() {
             Some(&TLS_HANDSHAKE_BYTE) => {
                 let accept = TlsAcceptor::from(server).accept(stream).into_fallible();
@@ -228,15 +246,17 @@ impl IncomingConnection {
                 self.refuse(stream, encode_refusal(prefix));
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "a caller without TLS"));
             }
-            // A read will detect a caller that has disconnected.
+            // Either plaintext is allowed, or the caller has disconnected without sending anything.
+            // In the second case, the next read returns end of file.
             _ => self.state = State::Open(Box::new(stream)),
         }
         Ok(())
     }
 }
 
-/// Sends the error response to a refused caller, then drains the socket, because closing it with
-/// unread data would discard the response. The socket stays on probation meanwhile.
+/// Sends `refusal` to the caller, and then reads until the caller disconnects. Closing a socket
+/// with unread data would reset the connection, and the caller could lose the response. The socket
+/// can still be evicted meanwhile.
 async fn refuse(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<Probation>>) {
     let respond = async {
         stream.write_all(&refusal).await?;
@@ -245,22 +265,26 @@ async fn refuse(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<P
         io::Result::Ok(())
     };
     let respond = timeout(REFUSAL_TIMEOUT, respond);
-    // The caller may have disconnected.
+
+    // Ignore errors, because the caller may already have disconnected.
     let Some(probation) = probation else { return drop(respond.await) };
     tokio::select! {
         biased;
         _ = respond => {}
         () = probation.closed() => {}
     }
+
     probation.release();
 }
 
-/// Encodes [`TLS_ONLY`] in the protocol that the caller's first bytes indicate.
+/// Encodes [`TLS_REQUIRED_MESSAGE`] as an error in the protocol that the caller's first bytes
+/// indicate: Redis, HTTP/2 or HTTP/1.1.
 fn encode_refusal(prefix: &[u8]) -> Vec<u8> {
     let message = TLS_ONLY.as_bytes();
     if prefix.starts_with(REDIS_PREFIX) {
         return format!("-ERR {TLS_ONLY}: use rediss:// and trust its authority\r\n").into_bytes();
     }
+
     if prefix.starts_with(HTTP2_PREFIX) {
         // A SETTINGS frame, then GOAWAY with the error INADEQUATE_SECURITY (RFC 9113 §6.5, §6.8).
         let length = u8::try_from(8 + message.len()).expect("the message is short");
@@ -269,6 +293,7 @@ fn encode_refusal(prefix: &[u8]) -> Vec<u8> {
         frames.extend(message);
         return frames;
     }
+
     let length = message.len() + 1;
     format!(
         "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\
@@ -288,7 +313,8 @@ impl Drop for IncomingConnection {
 pub struct ConnectionInfo {
     /// The result of the TLS handshake.
     pub handshake: Arc<Handshake>,
-    /// The connection's probation, if the port uses probation.
+    /// Tracks whether the caller has identified itself in time. `None` if the port doesn't require
+    /// that.
     pub probation: Option<Arc<Probation>>,
 }
 
@@ -307,16 +333,20 @@ impl AsyncRead for IncomingConnection {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_open(cx))?;
+
         let before = buf.filled().len();
         let read = match &mut self.state {
             State::Open(stream) => Pin::new(stream).poll_read(cx, buf),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         };
+
+        // During the probation, received bytes count towards the port's memory limit.
         if let (Some(_), Some(probation)) = (&self.probation_outcome, &self.probation)
             && read.is_ready()
         {
             probation.record_received(buf.filled().len() - before);
         }
+
         read
     }
 }
@@ -351,11 +381,12 @@ impl AsyncWrite for IncomingConnection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // An HTTP/1 server only flushes while it waits for a response, so check here, too.
+        // While an HTTP/1 server waits for its handler, it calls only `poll_flush`. So this method
+        // must detect a failed probation, too.
         self.check_probation(cx)?;
         match &mut self.state {
             State::Open(stream) => Pin::new(stream).poll_flush(cx),
-            // Nothing was written.
+            // The connection is not open, so there is nothing to flush.
             _ => Poll::Ready(Ok(())),
         }
     }

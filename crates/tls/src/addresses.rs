@@ -1,5 +1,5 @@
-//! Connects to hosts with several addresses. One of them may not respond, because the machine or
-//! the network is down.
+//! Resolves host names, and connects to hosts that have several addresses. Connection attempts
+//! overlap, so that one unresponsive address doesn't block the others.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -14,23 +14,26 @@ use crate::waiting::{Wait, run_detached};
 /// Delay before the next address is tried, while earlier attempts continue (Happy Eyeballs).
 const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
-/// Connects to the address of a host that responds first.
+/// Resolves `host`, and returns a TCP connection to the first of its addresses that accepts one.
 ///
 /// # Errors
-/// The system's error for the last address that failed, or an error that the host has no address.
+/// Fails if the name can't be resolved or has no address. If all addresses fail, returns the last
+/// connection error.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     connect_any(interleave_families(resolve(host, port).await?)).await
 }
 
-/// Resolves a host name with the system's resolver. The caller sets the deadline. A lookup that
-/// hangs is logged, and blocks neither other lookups nor process exit.
+/// Resolves a host name with the system's resolver. This function has no timeout, so the caller
+/// must apply one. A lookup that hangs is logged, and blocks neither lookups of other names nor
+/// process exit.
 ///
 /// # Errors
-/// The system's error.
+/// Fails with the resolver's error, or if no thread can be started for the lookup.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
+
     let description = format!("the addresses of {host}");
     let host = host.to_owned();
     let lookup = run_detached(&description, {
@@ -48,12 +51,16 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     // Dropping the set cancels the unfinished attempts.
     let mut attempts = JoinSet::new();
     let mut remaining = addresses.into_iter();
+
     loop {
         let next = remaining.next();
         let is_last = next.is_none();
         if let Some(address) = next {
             attempts.spawn(TcpStream::connect(address));
         }
+
+        // Wait for an attempt to finish. While addresses remain, wait only briefly before starting
+        // the next attempt.
         let result = if is_last {
             attempts.join_next().await
         } else {
@@ -62,6 +69,7 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
                 Err(_) => continue,
             }
         };
+
         match result {
             Some(Ok(Ok(stream))) => {
                 stream.set_nodelay(true)?;
@@ -74,14 +82,15 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     }
 }
 
-/// Alternates between IPv6 and IPv4, keeping the system's order within each, because often only one
-/// of the two works.
+/// Reorders addresses so that IPv6 and IPv4 alternate, because often only one of the two families
+/// works. Keeps the resolver's order within each family.
 fn interleave_families(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first_is_v6 = found.first().is_some_and(SocketAddr::is_ipv6);
     let (mut preferred, mut fallback): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|address| address.is_ipv6() == first_is_v6);
     let mut preferred = preferred.drain(..);
     let mut fallback = fallback.drain(..);
+
     let mut ordered = Vec::new();
     loop {
         let pair = [preferred.next(), fallback.next()];
@@ -109,6 +118,7 @@ mod tests {
         socket.bind(loopback()).unwrap();
         let listener = socket.listen(0).unwrap();
         let address = listener.local_addr().unwrap();
+
         let mut backlog = Vec::new();
         while let Ok(stream) =
             timeout(Duration::from_millis(100), TcpStream::connect(address)).await
@@ -124,10 +134,12 @@ mod tests {
         let closed = TcpListener::bind(loopback()).await.unwrap().local_addr().unwrap();
         let good = TcpListener::bind(loopback()).await.unwrap();
         let address = good.local_addr().unwrap();
+
         let start = Instant::now();
         let stream = connect_any(vec![silent, closed, address]).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), address);
         assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+
         let refused = connect_any(vec![closed]).await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
         assert_eq!(connect_any(Vec::new()).await.unwrap_err().kind(), io::ErrorKind::NotFound);

@@ -28,11 +28,12 @@ use crate::waiting::run_detached;
 
 /// Verifies the peer's certificate on an outgoing connection to a member.
 pub trait PeerVerifier: Send + Sync + 'static {
-    /// Accepts or rejects a node whose certificate has these names. `member` is the id of the
-    /// expected member, taken from the path of the called address. `None`: any member is accepted.
+    /// Checks that a certificate with these `names` belongs to the member that this node meant to
+    /// call. `member` is that member's id, taken from the path of the dialed URI. If it is `None`,
+    /// any member is accepted.
     ///
     /// # Errors
-    /// A message that names the expected member.
+    /// If the names don't match, returns a message that names the expected member.
     fn admit(&self, member: Option<u64>, names: &Names) -> Result<(), String>;
 }
 
@@ -43,7 +44,7 @@ pub struct ClientTls {
     /// The name that the server's certificate must have, instead of the host name.
     server_name: Option<String>,
     oldest: Oldest,
-    /// Uses HTTP/1.1 instead of HTTP/2.
+    /// Whether to offer HTTP/1.1 instead of HTTP/2 in the handshake (ALPN).
     http1: bool,
     cached: ArcSwapOption<CachedConfig>,
 }
@@ -75,15 +76,16 @@ impl ClientTls {
         Self { http1: true, ..self }
     }
 
-    /// Checks that the current files can be used.
+    /// Reads the certificate, key and CA files, and checks that they are usable.
     ///
     /// # Errors
-    /// [`TlsError`] names the unusable file and what to do.
+    /// Returns a [`TlsError`] that names the unusable file and explains how to fix it.
     pub fn check(&self) -> Result<(), TlsError> {
         self.config().map(drop)
     }
 
-    /// Runs the TLS handshake with `host` over a connection, such as a proxy tunnel.
+    /// Awaits `connect`, which may open a TCP connection or a proxy tunnel, and runs the TLS
+    /// handshake with `host` over the resulting stream.
     ///
     /// # Errors
     /// Fails if the certificate files are unusable, or the connection or the handshake fails.
@@ -92,19 +94,24 @@ impl ClientTls {
         host: &str,
         connect: impl Future<Output = io::Result<S>>,
     ) -> io::Result<OutgoingConnection> {
+        // Read the files on a detached thread, because a read from a lost mount can hang forever.
         let files = self.files.authorities.to_string_lossy();
         let this = Arc::clone(self);
         let cached =
             run_detached(&files, move || this.config()).await?.map_err(io::Error::other)?;
+
         let name = self.server_name.as_deref().unwrap_or(host);
         let stream = handshake(Arc::clone(&cached.client), name, connect.await?).await;
         let stream = stream.map_err(|error| with_advice(&error))?;
+
         if peer_certificate(&stream).is_some_and(|peer| cached.revoked.contains(&peer)) {
             return Err(revoked_error());
         }
         Ok(OutgoingConnection::new(stream))
     }
 
+    /// Reads the files and returns the rustls configuration. Reuses the cached configuration if the
+    /// files' content is unchanged.
     fn config(&self) -> Result<Arc<CachedConfig>, TlsError> {
         let material = Material::read(&self.files)?;
         if let Some(cached) = &*self.cached.load()
@@ -112,6 +119,7 @@ impl ClientTls {
         {
             return Ok(Arc::clone(cached));
         }
+
         let authorities = match material.authorities {
             Some(authorities) => authorities,
             None => Arc::new(system_roots()?),
@@ -119,14 +127,17 @@ impl ClientTls {
         let client = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(self.oldest.versions())?
             .with_root_certificates(authorities);
+
         let mut client = match material.identity {
             Some((identity, _)) => {
                 client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
             None => client.with_no_client_auth(),
         };
+
         let protocol: &[u8] = if self.http1 { b"http/1.1" } else { b"h2" };
         client.alpn_protocols = vec![protocol.to_vec()];
+
         let digest = material.digest;
         let client = Arc::new(client);
         let revoked = material.revoked;
@@ -149,28 +160,30 @@ enum Route {
 }
 
 impl Dialer {
-    /// Connects without TLS.
+    /// Creates a dialer that connects without TLS.
     #[must_use]
     pub fn plain() -> Self {
         Self(Route::Plain)
     }
 
-    /// Connects to servers. Their certificates must contain the host name, or the configured server
-    /// name.
+    /// Creates a dialer that connects with TLS. The server's certificate must contain the dialed
+    /// host name, or the configured server name if there is one.
     #[must_use]
     pub fn servers(tls: Arc<ClientTls>) -> Self {
         Self(Route::Server(tls))
     }
 
-    /// Connects to other members, with the certificate and authorities of this node's own port. If
-    /// TLS is only preferred, a member without TLS is called without it. A member with a wrong
-    /// certificate is never called.
+    /// Creates a dialer for connections to other members, which uses the certificate and the CAs of
+    /// this node's peer port.
+    ///
+    /// In [`Mode::Prefer`], the dialer falls back to plaintext if the member doesn't use TLS. It
+    /// never falls back because of an invalid certificate.
     #[must_use]
     pub fn members(port: Arc<Port>, verifier: Arc<dyn PeerVerifier>) -> Self {
         Self(Route::Member(port, verifier))
     }
 
-    /// Connects through a simulated network, without TLS.
+    /// Creates a dialer that connects through a simulated network, without TLS.
     #[must_use]
     pub fn simulated(network: Arc<dyn Network>) -> Self {
         Self(Route::Simulated(network))
@@ -181,6 +194,7 @@ impl Dialer {
         let default_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
         let port = uri.port_u16().unwrap_or(default_port);
         let tcp = || addresses::connect(&host, port);
+
         match self.0 {
             Route::Plain => tcp().await.map(OutgoingConnection::new),
             Route::Simulated(network) => {
@@ -196,17 +210,22 @@ impl Dialer {
                     }
                     Err(error) => return Err(with_advice(&error)),
                 };
+
                 let certificate = peer_certificate(&stream);
                 let names = certificate.as_ref().map(|peer| peer.names.clone()).unwrap_or_default();
                 let member = certificate.map(|certificate| (local_port, certificate));
                 let dialed = OutgoingConnection { member, ..OutgoingConnection::new(stream) };
                 dialed.check_revocation()?;
+
+                // The handshake has verified only the CA. Now check that the certificate belongs to
+                // the expected member.
                 let member_id = uri.path().trim_start_matches('/').parse().ok();
                 verifier.admit(member_id, &names).map_err(|why| {
                     let address = uri.authority().map(ToString::to_string);
                     tracing::warn!(address, why, "another node answers at the address of a member");
                     io::Error::new(io::ErrorKind::PermissionDenied, why)
                 })?;
+
                 Ok(dialed)
             }
         }
@@ -244,8 +263,9 @@ fn peer_lacks_tls(error: &io::Error) -> bool {
         || matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
-/// Explains why the other side has refused this caller's certificate, if that is the error. In
-/// TLS 1.3 the refusal arrives after the handshake, with the first read.
+/// If `error` is a TLS alert with which the server rejected our client certificate, returns an
+/// error that explains the reason. In TLS 1.3, such an alert arrives after the handshake, with the
+/// first read.
 fn explain_refusal(error: &io::Error) -> Option<io::Error> {
     use rustls::AlertDescription::{CertificateExpired, CertificateRevoked, UnknownCA};
     let reason = match as_rustls_error(error)? {
@@ -263,7 +283,9 @@ fn with_advice(error: &io::Error) -> io::Error {
     if let Some(refusal) = explain_refusal(error) {
         return refusal;
     }
-    // Two authorities with the same name differ by their keys.
+
+    // `BadSignature` also means an untrusted CA: one that has the name of a trusted CA, but a
+    // different key.
     use rustls::CertificateError::{BadSignature, Expired, ExpiredContext, UnknownIssuer};
     let message = match as_rustls_error(error) {
         Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
@@ -300,11 +322,11 @@ impl Service<Uri> for Dialer {
     }
 }
 
-/// An open connection.
+/// An established outgoing connection, with or without TLS.
 pub struct OutgoingConnection {
     stream: Box<dyn Stream>,
-    /// The member at the other end, if it presented a certificate, and the port whose list of
-    /// revoked certificates applies.
+    /// For a TLS connection to another member: the local port, which holds the list of revoked
+    /// certificates, and the member's certificate to check against that list.
     member: Option<(Arc<Port>, Certificate)>,
 }
 

@@ -1,8 +1,9 @@
-//! Certificate, key and authorities, read from files. They are used only if all files can be read,
-//! the key belongs to the certificate, and the certificate is valid now.
+//! Loads a certificate, its private key and the trusted CAs from PEM files. Loading succeeds only
+//! if all files can be read, the key belongs to the certificate, and the certificate is currently
+//! valid.
 //!
-//! Changes are detected by comparing the files' content. Modification times are useless here,
-//! because mounted secrets are replaced by changing links.
+//! Changes are detected by comparing a digest of the files' content. Modification times are
+//! unreliable here, because mounted secrets are replaced by swapping symbolic links.
 
 pub(crate) mod revoked;
 
@@ -21,7 +22,7 @@ use zeroize::Zeroizing;
 use crate::material::revoked::RevokedCertificates;
 use crate::names::Names;
 
-/// Paths of certificate, key and authorities, all in PEM format.
+/// The paths of the PEM files with a certificate, its private key, and the trusted CAs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Files {
     /// The certificate, followed by its intermediate certificates.
@@ -32,36 +33,37 @@ pub struct Files {
     pub authorities: PathBuf,
 }
 
-/// Why certificate, key and authorities can't be used. Each error names the file and what to do.
+/// An error in loading a certificate, its key, or the trusted CAs. Where possible, the message
+/// names the file and explains how to fix it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
     /// A file can't be read.
     #[error("{} can't be read", path.display())]
     Read {
-        /// The file.
+        /// The path of the unreadable file.
         path: PathBuf,
         /// The operating system's error.
         #[source]
         source: std::io::Error,
     },
-    /// A file has the wrong content.
+    /// A file's content is invalid or unusable.
     #[error("{} {problem}", path.display())]
     Content {
-        /// The file.
+        /// The path of the invalid file.
         path: PathBuf,
         /// Describes the problem and how to fix it.
         problem: String,
     },
-    /// The system's authorities can't be read.
+    /// The operating system's trust store is unreadable or empty.
     #[error("the system's certificate authorities can't be used: {0}; name a file of your own")]
     System(String),
-    /// Certificate, key and authorities don't fit together.
+    /// rustls can't build a configuration from the certificate, the key and the CAs.
     #[error("TLS can't be set up: {0}")]
     Setup(#[from] rustls::Error),
 }
 
-/// The relevant content of a certificate.
+/// The fields of an X.509 certificate that Jeton uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
     /// The subject alternative names.
@@ -74,12 +76,13 @@ pub struct Certificate {
     pub allows_server_auth: bool,
     /// SHA-256 of the whole certificate, in hexadecimal digits.
     pub fingerprint: String,
-    /// Issuer and serial number of the certificate, and of its intermediate ones.
+    /// The ids under which a revocation list may name this certificate or its intermediate
+    /// certificates. Each id consists of the issuer and the serial number.
     pub ids: Vec<Vec<u8>>,
 }
 
-/// A certificate with its key, the authorities, the revoked certificates, and a digest of all three
-/// files.
+/// The parsed content of the certificate, key and CA files. `digest` is a hash of all three files,
+/// which shows whether they have changed.
 pub(crate) struct Material {
     pub(crate) identity: Option<(Arc<CertifiedKey>, Certificate)>,
     pub(crate) authorities: Option<Arc<RootCertStore>>,
@@ -100,13 +103,16 @@ impl Material {
             hasher.update(&*text);
             Ok(Some(text))
         };
+
         let certificate = read(&files.certificate)?;
         let key = read(&files.key)?;
         let authorities = read(&files.authorities)?;
+
         let identity = match (certificate, key) {
             (Some(certificate), Some(key)) => Some(load_identity(files, &certificate, &key)?),
             _ => None,
         };
+
         let mut revoked = RevokedCertificates::default();
         let authorities = match authorities {
             Some(text) => {
@@ -115,6 +121,7 @@ impl Material {
             }
             None => None,
         };
+
         Ok(Self { identity, authorities, revoked, digest: hasher.finalize().into() })
     }
 }
@@ -129,7 +136,9 @@ pub(crate) fn parse_certificate(der: &CertificateDer<'_>) -> Option<Certificate>
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
     let digits = Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect();
     let usage = parsed.extended_key_usage().ok()?;
+
     Some(Certificate {
+        // A certificate without the extended key usage extension may be used for any purpose.
         allows_server_auth: usage.is_none_or(|usage| usage.value.server_auth || usage.value.any),
         names: Names::from_certificate(&parsed),
         not_before: u64::try_from(parsed.validity().not_before.timestamp()).unwrap_or(0),
@@ -148,20 +157,24 @@ pub(crate) fn parse_peer_chain(chain: &[CertificateDer<'_>]) -> Option<Certifica
     Some(peer)
 }
 
-/// Reads a text file and removes the byte order mark that some editors add.
+/// Reads a PEM file, and removes the UTF-8 byte order mark that some editors add. Fails with a
+/// specific message if the file is UTF-16, DER or empty.
 pub(crate) fn read_pem_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     let read_error = |source| TlsError::Read { path: path.to_owned(), source };
     let mut bytes = Zeroizing::new(Vec::new());
     let _wait = crate::waiting::Wait::for_file(path);
     let opened = std::fs::OpenOptions::new().read(true).open(path);
     opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
+
     if let Some(rest) = bytes.strip_prefix(b"\xef\xbb\xbf") {
         return Ok(Zeroizing::new(rest.to_vec()));
     }
+
     let is_utf16 = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
     let problem = if is_utf16 {
         "is UTF-16 text: save it as UTF-8"
     } else if bytes.first() == Some(&0x30) {
+        // DER begins with 0x30, the tag of an ASN.1 SEQUENCE.
         "is in the binary form (DER): convert it to PEM, as `openssl x509 -inform der` does"
     } else if bytes.trim_ascii().is_empty() {
         "is empty"
@@ -179,6 +192,7 @@ fn parse_certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'st
     if !found.is_empty() {
         return Ok(found);
     }
+
     Err(content_error(if contains_bytes(text, b"PRIVATE KEY-----") {
         "contains a private key and no certificate: are the two files mixed up?"
     } else {
@@ -196,6 +210,7 @@ fn load_identity(
     key_text: &[u8],
 ) -> Result<(Arc<CertifiedKey>, Certificate), TlsError> {
     let chain = parse_certificates(&files.certificate, certificate_text)?;
+
     let key_error = |problem: String| TlsError::Content { path: files.key.clone(), problem };
     let key = PrivateKeyDer::from_pem_slice(key_text).map_err(|_| {
         let problem = if contains_bytes(key_text, b"BEGIN ENCRYPTED PRIVATE KEY-----")
@@ -210,13 +225,15 @@ fn load_identity(
         };
         key_error(problem.to_owned())
     })?;
+
     let content_error =
         |problem: String| TlsError::Content { path: files.certificate.clone(), problem };
     let leaf = chain.first().and_then(parse_certificate);
-    let leaf = leaf.ok_or_else(|| content_error("contains no certificate of X.509".to_owned()))?;
+    let leaf = leaf.ok_or_else(|| content_error("is not a valid X.509 certificate".to_owned()))?;
     if let Some(problem) = chain.first().and_then(validity_problem) {
         return Err(content_error(problem));
     }
+
     let certified =
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => key_error(format!(
@@ -234,6 +251,7 @@ fn validity_problem(der: &CertificateDer<'_>) -> Option<String> {
     let begins = parsed.validity().not_before;
     let ends = parsed.validity().not_after;
     let now = i64::try_from(UnixTime::now().as_secs()).ok()?;
+
     if ends.timestamp() < now {
         return Some(format!("expired on {ends}: renew it"));
     }
@@ -252,7 +270,7 @@ fn parse_roots(path: &Path, text: &[u8]) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// The authorities that the system trusts.
+/// Loads the CAs from the operating system's trust store.
 pub(crate) fn system_roots() -> Result<RootCertStore, TlsError> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();

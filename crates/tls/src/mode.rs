@@ -1,5 +1,5 @@
-//! The TLS mode of a port. Thanks to `prefer`, a running cluster can switch to TLS with two rolling
-//! restarts.
+//! The TLS settings of a port. A running cluster can enable TLS with two rolling restarts: first
+//! from `off` to `prefer`, and then to `require`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,12 +7,12 @@ use std::str::FromStr;
 /// Whether a port uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
-    /// Without TLS.
+    /// The port accepts only plaintext connections.
     #[default]
     Off,
-    /// With TLS if the caller uses it, otherwise without.
+    /// The port accepts both TLS and plaintext connections.
     Prefer,
-    /// Only with TLS.
+    /// The port accepts only TLS connections.
     Require,
 }
 
@@ -81,12 +81,13 @@ impl fmt::Display for Oldest {
     }
 }
 
-/// The kind of callers at a port.
+/// The kind of callers that a port serves, which decides whether they need a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Callers {
-    /// Clients. They may present a certificate, if authorities for clients are configured.
+    /// Client applications. A client certificate is optional, and is requested only if CAs for
+    /// clients are configured.
     Clients,
-    /// Members of the cluster. They must present a certificate, and so must the members that this
-    /// node calls.
+    /// Other members of the cluster. Both ends of a TLS connection must present a certificate
+    /// (mutual TLS).
     Members,
 }

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
-/// The names in a certificate, in its order.
+/// The subject alternative names of a certificate, in the order in which the certificate lists
+/// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
     /// URIs, for example SPIFFE ids.
@@ -21,6 +22,7 @@ impl Names {
     pub(crate) fn from_certificate(certificate: &X509Certificate<'_>) -> Self {
         let mut names = Self::default();
         let Ok(Some(extension)) = certificate.subject_alternative_name() else { return names };
+
         for name in &extension.value.general_names {
             match name {
                 GeneralName::URI(uri) => names.uris.push((*uri).to_owned()),
@@ -37,20 +39,22 @@ impl Names {
         self.uris.iter().chain(&self.dns).map(String::as_str)
     }
 
-    /// Whether the certificate contains exactly this name. A wildcard matches only itself.
+    /// Returns whether the certificate contains exactly this URI or DNS name. Wildcards are
+    /// compared literally, and not expanded.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         self.uris.iter().any(|uri| uri == name)
             || self.dns.iter().any(|known| known.eq_ignore_ascii_case(name))
     }
 
-    /// Whether the holder may use this name: the certificate contains it, or a wildcard for its
-    /// first label.
+    /// Returns whether the certificate is valid for `name`: it contains that name or IP address, or
+    /// a matching wildcard, such as `*.example.com` for `a.example.com`.
     #[must_use]
     pub fn covers(&self, name: &str) -> bool {
         if self.has(name) || name.parse().is_ok_and(|ip| self.ips.contains(&ip)) {
             return true;
         }
+
         let parent = name.split_once('.').map(|(_, parent)| parent);
         let wildcards = self.dns.iter().filter_map(|known| known.strip_prefix("*."));
         wildcards
@@ -58,7 +62,7 @@ impl Names {
             .any(|known| parent.is_some_and(|domain| domain.eq_ignore_ascii_case(known)))
     }
 
-    /// All names as text, for messages.
+    /// Returns all names as a comma-separated list, for use in messages.
     #[must_use]
     pub fn to_list_text(&self) -> String {
         let ips = self.ips.iter().map(ToString::to_string);
@@ -83,6 +87,7 @@ mod tests {
             dns: vec!["*.jeton.example".to_owned(), "one.example".to_owned()],
             ips: vec![IpAddr::from([127, 0, 0, 1])],
         };
+
         for (name, covered, has) in [
             ("spiffe://example.org/node/1", true, true),
             ("spiffe://example.org/node/2", false, false),

@@ -1,6 +1,6 @@
-//! A port with TLS, and its current certificate, key and authorities. All of them are replaced
-//! together. So authorities can be replaced like certificates, and a new certificate is never used
-//! with an old key.
+//! The TLS configuration of a listening port. A reload replaces the certificate, the key and the
+//! trusted CAs atomically. So CAs can be rotated at run time just like certificates, and a new
+//! certificate is never used with an old key.
 
 use std::sync::Arc;
 
@@ -24,15 +24,16 @@ pub struct Port {
     callers: Callers,
     files: Files,
     current: ArcSwap<CurrentConfig>,
-    /// Shared with open connections, which check it too.
+    /// The revoked certificates. Open connections share this list, so that a revocation also closes
+    /// them.
     revoked: Arc<ArcSwap<RevokedCertificates>>,
-    /// The name under which the other members know this node.
+    /// The name that the other members expect in this node's certificate.
     name: ArcSwapOption<String>,
 }
 
 struct CurrentConfig {
     server: Arc<ServerConfig>,
-    /// For connections to other members.
+    /// The configuration for outgoing connections to other members. `None` on a client port.
     client: Option<Arc<ClientConfig>>,
     certificate: Certificate,
     digest: [u8; 32],
@@ -42,7 +43,7 @@ impl Port {
     /// Reads the certificate files and builds the port's TLS configuration.
     ///
     /// # Errors
-    /// [`TlsError`] names the unusable file and what to do.
+    /// Returns a [`TlsError`] that names the unusable file and explains how to fix it.
     pub fn open(
         mode: Mode,
         oldest: Oldest,
@@ -60,8 +61,8 @@ impl Port {
     /// Reads the files again and uses them for new connections. Returns whether anything changed.
     ///
     /// # Errors
-    /// [`TlsError`]. The old settings then remain, but newly revoked certificates are already
-    /// rejected if that list could be read.
+    /// Returns a [`TlsError`] if a file is unusable. The port then keeps its old configuration,
+    /// except that a readable revocation list still takes effect.
     pub fn reload(&self) -> Result<bool, TlsError> {
         // Apply revocations even if other files can't be used.
         let authorities = &self.files.authorities;
@@ -69,28 +70,31 @@ impl Port {
             let revoked = RevokedCertificates::read(authorities, &read_pem_file(authorities)?)?;
             self.revoked.store(Arc::new(revoked));
         }
+
         let material = Material::read(&self.files)?;
         if material.digest == self.current.load().digest {
             return Ok(false);
         }
+
         let current = CurrentConfig::new(material, self.oldest, self.callers, &self.files)?;
         self.check_name_in(&current.certificate)?;
         self.current.store(Arc::new(current));
         Ok(true)
     }
 
-    /// Sets the name under which the other members know this node. From now on, [`Port::reload`]
-    /// rejects certificates without it.
+    /// Sets the name that the other members expect in this node's certificate. From now on,
+    /// [`Port::reload`] rejects a certificate that is not valid for this name.
     pub fn set_required_name(&self, name: Option<&str>) {
         if self.name.load().as_ref().map(|current| current.as_str()) != name {
             self.name.store(name.map(|name| Arc::new(name.to_owned())));
         }
     }
 
-    /// Checks that the current certificate contains the name that the other members know.
+    /// Checks that the current certificate is valid for the name set by
+    /// [`Port::set_required_name`].
     ///
     /// # Errors
-    /// [`TlsError`] describes what to do.
+    /// Returns a [`TlsError`] with advice if the certificate lacks the name.
     pub fn check_name(&self) -> Result<(), TlsError> {
         self.check_name_in(&self.current.load().certificate)
     }
@@ -100,6 +104,7 @@ impl Port {
         let Some(name) = name.as_ref().filter(|name| !certificate.names.covers(name)) else {
             return Ok(());
         };
+
         let problem = format!(
             "is for {}, but this node is registered as {name}: issue one with that name, too, or \
              set peer_tls = \"prefer\" on all nodes while names change",
@@ -114,7 +119,7 @@ impl Port {
         self.mode
     }
 
-    /// The current certificate.
+    /// Returns the certificate that the port currently presents.
     #[must_use]
     pub fn certificate(&self) -> Certificate {
         self.current.load().certificate.clone()
@@ -134,7 +139,7 @@ impl Port {
         )
     }
 
-    /// Whether a certificate was revoked.
+    /// Returns whether a certificate, or one of its intermediate certificates, is revoked.
     pub(crate) fn is_revoked(&self, certificate: &Certificate) -> bool {
         self.revoked.load().contains(certificate)
     }
@@ -158,6 +163,8 @@ impl CurrentConfig {
         let (identity, certificate) =
             material.identity.ok_or_else(|| missing("its private key"))?;
         let resolver = Arc::new(SingleCertAndKey::from(identity));
+
+        // Configure incoming connections. Only members must present a certificate.
         let server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(oldest.versions())?;
         let server = match (&material.authorities, callers) {
@@ -172,17 +179,22 @@ impl CurrentConfig {
                     Callers::Clients => builder.allow_unauthenticated(),
                     Callers::Members => builder,
                 };
+
                 let built = builder.build();
                 let verifier = built.map_err(|error| rustls::Error::General(error.to_string()))?;
                 let revoked = material.revoked;
                 server.with_client_cert_verifier(Arc::new(RevocationVerifier { verifier, revoked }))
             }
         };
+
         let mut server = server.with_cert_resolver(resolver.clone());
         server.alpn_protocols = match callers {
             Callers::Clients => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
             Callers::Members => vec![b"h2".to_vec()],
         };
+
+        // Configure outgoing connections to members. The custom verifier skips the host name check,
+        // because the dialer checks the member's registered name after the handshake.
         let client = match (callers, material.authorities) {
             (Callers::Members, Some(authorities)) => {
                 let verifier = AuthorityVerifier { authorities, provider: provider() };
@@ -196,6 +208,7 @@ impl CurrentConfig {
             }
             _ => None,
         };
+
         Ok(Self { server: Arc::new(server), client, certificate, digest: material.digest })
     }
 }

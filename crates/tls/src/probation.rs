@@ -1,5 +1,7 @@
-//! Every incoming connection is on probation until its caller has identified itself. The port's
-//! owner defines what identifies a caller. A connection on probation is closed
+//! Limits the time and the resources that unidentified callers can use.
+//!
+//! Every incoming connection is *on probation* until its caller has identified itself. The server
+//! that owns the port decides what counts as identification. A connection on probation is closed
 //!
 //! - after [`IDENTIFY_TIMEOUT`], whatever it sends, unless it is [idle](Probation::set_idle);
 //! - when a newer connection needs its slot;
@@ -11,10 +13,12 @@
 //!                                    └─▶ closed ───┘
 //! ```
 //!
-//! The oldest connection is evicted first, so a new caller has time to identify itself until all
-//! older connections on probation have been replaced. This module is independent of protocols:
-//! [`crate::IncomingConnection`] fails once a connection is closed, and the port's owner starts a
-//! graceful shutdown when a connection is asked to leave.
+//! The oldest connection is evicted first. So even during a flood, a new caller can identify itself
+//! until all older connections on probation have been evicted.
+//!
+//! This module knows no protocols. When a connection is asked to leave, the server that owns the
+//! port starts a graceful shutdown. Once the connection is closed, the reads and writes of its
+//! [`crate::IncomingConnection`] fail.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -33,34 +37,42 @@ pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(45);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes per connection that are exempt from the shared memory limit: enough for a typical request.
 const EXEMPT_BYTES: usize = 4 * 1024;
-/// Minimum age at which an evicted connection is closed, if it has sent data.
+/// An evicted connection that has sent data stays open until it reaches this age, so that it can
+/// finish its first request.
 const REQUEST_GRACE: Duration = Duration::from_millis(100);
-/// Minimum age at which an evicted TLS connection is closed. A handshake takes several round trips.
+/// An evicted TLS connection may stay open until it reaches this age, because its handshake takes
+/// several round trips.
 const HANDSHAKE_GRACE: Duration = Duration::from_secs(2);
 /// Delay that lets a connection read data that has already arrived, or write its closing message.
 const IO_DELAY: Duration = Duration::from_millis(2);
 
-/// The open connections of a port.
+/// Tracks the open connections of a port, and evicts those of unidentified callers when a limit is
+/// exceeded.
 pub struct OpenConnections {
     capacity: usize,
     bytes_max: usize,
     /// A permit for each socket that may be open, including those that are being closed.
     sockets: Arc<Semaphore>,
-    /// Permits to use [`HANDSHAKE_GRACE`]. There are few, so that most sockets are closed quickly.
+    /// An evicted connection needs one of these permits to stay open for [`HANDSHAKE_GRACE`]. The
+    /// permits are limited, so that slow handshakes can't occupy all sockets.
     handshakes: Semaphore,
     counts: Mutex<Counts>,
 }
 
-/// The connections that are not being closed.
+/// The accounting of a port's connections. Evicted connections are no longer counted.
 #[derive(Default)]
 struct Counts {
+    /// The number of connections ever accepted, which is also the newest connection's number.
     accepted: u64,
+    /// The number of open connections whose callers have identified themselves.
     passed: usize,
-    /// The connections on probation, oldest first.
+    /// The connections whose callers have not identified themselves yet, by connection number, and
+    /// so oldest first.
     waiting: BTreeMap<u64, PendingConnection>,
     /// The number of connections on probation per address.
     addresses: BTreeMap<Option<IpAddr>, usize>,
-    /// The total memory of connections on probation, beyond [`EXEMPT_BYTES`] each.
+    /// The total memory of the connections on probation, excluding the first [`EXEMPT_BYTES`] of
+    /// each.
     bytes: usize,
 }
 
@@ -70,22 +82,30 @@ struct PendingConnection {
     bytes: usize,
 }
 
+/// The stages of a probation. A connection only moves forward in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
+    /// The caller has not identified itself yet.
     Waiting,
+    /// The connection should shut down gracefully, but its caller may still identify itself.
     Leaving,
+    /// The caller has identified itself in time.
     Passed,
+    /// The connection must be dropped.
     Closed,
+    /// The connection no longer counts towards the port's limits.
     Released,
 }
 
-/// The probation of one connection.
+/// Tracks one connection's probation: the period until its caller has identified itself, during
+/// which the connection can time out or be evicted.
 pub struct Probation {
     port: Arc<OpenConnections>,
     number: u64,
     opened_at: Instant,
     stage: watch::Sender<Stage>,
-    /// Whether its stage was ever [`Stage::Passed`]; readable without a lock.
+    /// Whether the connection has ever reached [`Stage::Passed`]. Unlike `stage`, this can be read
+    /// without a lock.
     has_passed: AtomicBool,
     evicted: Notify,
     /// Whether the connection was evicted for its memory use, and so gets no grace period.
@@ -130,6 +150,7 @@ impl Counts {
         let is_candidate = |waiting: &PendingConnection| {
             crowded.is_none_or(|(address, _)| *address == waiting.address)
         };
+
         let oldest = self.waiting.range(..number).find(|(_, waiting)| is_candidate(waiting));
         if let Some(oldest) = oldest.map(|(number, _)| *number).and_then(|id| self.remove(id)) {
             oldest.probation.evicted.notify_one();
@@ -154,24 +175,28 @@ impl OpenConnections {
         Arc::clone(&self.sockets).acquire_owned().await.ok()
     }
 
-    /// Number of connections that were ever accepted.
+    /// Returns the total number of connections that the port has accepted.
     #[must_use]
     pub fn accepted(&self) -> u64 {
         self.counts.lock().accepted
     }
 
-    /// Number of open connections, without those that are being closed for newer ones.
+    /// Returns the number of open connections, excluding evicted connections that are still
+    /// closing.
     #[must_use]
     pub fn open_count(&self) -> usize {
         self.counts.lock().open_count()
     }
 
-    /// Evicts a connection on probation, because the process has run out of file descriptors.
+    /// Evicts the oldest connection on probation. Call this when the process has run out of file
+    /// descriptors.
     pub fn evict_oldest(&self) {
         self.counts.lock().evict_before(u64::MAX);
     }
 
-    /// Begins the probation of a new connection. It counts until [`Probation::release`].
+    /// Registers a new connection and starts its probation. If the port is then over its capacity,
+    /// evicts a connection on probation. Call [`Probation::release`] when the connection is
+    /// dropped.
     #[must_use]
     pub fn admit(
         self: &Arc<Self>,
@@ -193,25 +218,28 @@ impl OpenConnections {
             received: AtomicUsize::new(0),
             socket: Mutex::new(socket),
         });
+
         counts.insert(PendingConnection { probation: Arc::clone(&probation), address, bytes: 0 });
         if counts.open_count() > self.capacity {
             counts.evict_before(u64::MAX);
         }
         drop(counts);
+
         tokio::spawn(Arc::clone(&probation).supervise());
         probation
     }
 }
 
 impl Probation {
-    /// Whether the caller has identified itself in time.
+    /// Returns whether the caller has identified itself in time.
     #[must_use]
     pub fn has_passed(&self) -> bool {
         self.has_passed.load(Ordering::Acquire)
     }
 
-    /// Ends the probation, unless the connection is already closed. If more than `open_max`
-    /// connections are open, evicts an older connection on probation.
+    /// Records that the caller has identified itself, unless the connection is already closed. If
+    /// more than `open_max` connections are open, evicts an older connection that is still on
+    /// probation.
     pub fn pass(&self, open_max: usize) {
         let mut counts = self.port.counts.lock();
         if self.advance(Stage::Passed) {
@@ -224,11 +252,13 @@ impl Probation {
         }
     }
 
-    /// Stops counting the connection: it was dropped, or no limit applies to it any more.
+    /// Removes the connection from the port's accounting, and frees its socket permit. Call this
+    /// when the connection is dropped, or when the limits no longer apply to it.
     pub fn release(&self) {
         if *self.stage.borrow() == Stage::Released {
             return;
         }
+
         let mut counts = self.port.counts.lock();
         if self.stage.send_replace(Stage::Released) == Stage::Passed {
             counts.passed -= 1;
@@ -247,7 +277,8 @@ impl Probation {
         self.change(|waiting| waiting.address = Some(address));
     }
 
-    /// Counts memory that the node holds for this connection.
+    /// Counts `bytes` of this connection's memory towards the limit that all connections on
+    /// probation share. Exceeding the limit evicts connections.
     pub fn charge_memory(&self, bytes: usize) {
         self.change(|waiting| waiting.bytes += bytes);
     }
@@ -257,24 +288,25 @@ impl Probation {
         self.change(|waiting| waiting.bytes = waiting.bytes.saturating_sub(bytes));
     }
 
-    /// Bytes that the caller has sent on probation.
+    /// Returns the number of bytes that the caller has sent during the probation.
     #[must_use]
     pub fn received(&self) -> usize {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// How long ago the connection was accepted.
+    /// Returns the time since the connection was accepted.
     #[must_use]
     pub fn age(&self) -> Duration {
         self.opened_at.elapsed()
     }
 
-    /// Waits until the connection should shut down gracefully, or has ended.
+    /// Waits until the connection should shut down gracefully, or until it has been closed or
+    /// released.
     pub async fn shutdown_requested(&self) {
         self.wait_for_stage(|stage| !matches!(stage, Stage::Waiting | Stage::Passed)).await;
     }
 
-    /// Waits until the connection must be dropped, or has ended.
+    /// Waits until the connection must be dropped, or until it has been released.
     pub async fn closed(&self) {
         self.wait_for_stage(|stage| stage >= Stage::Closed).await;
     }
@@ -296,11 +328,12 @@ impl Probation {
 
     async fn wait_for_stage(&self, is_reached: impl Fn(Stage) -> bool) -> Stage {
         let mut stages = self.stage.subscribe();
-        // The sender exists as long as `self`.
+        // `wait_for` fails only if the sender was dropped, which can't happen while `self` exists.
         stages.wait_for(|stage| is_reached(*stage)).await.map_or(Stage::Released, |stage| *stage)
     }
 
-    /// Moves on to a later stage, unless the probation is over. Returns whether it did.
+    /// Advances to stage `to`, unless the connection has already reached that stage or its
+    /// probation is over. Returns whether the stage changed.
     fn advance(&self, to: Stage) -> bool {
         self.stage.send_if_modified(|stage| {
             let advances = *stage < to.min(Stage::Passed);
@@ -318,6 +351,7 @@ impl Probation {
         let Some(mut waiting) = counts.remove(self.number) else { return };
         change(&mut waiting);
         counts.insert(waiting);
+
         while counts.bytes > self.port.bytes_max {
             let oldest = counts.waiting.iter().find(|(_, waiting)| waiting.counted_bytes() > 0);
             let oldest = oldest.map(|(number, _)| *number).and_then(|id| counts.remove(id));
@@ -337,27 +371,33 @@ impl Probation {
             self.advance(Stage::Leaving);
             sleep(DRAIN_TIMEOUT).await;
         };
+
         let evicted = async {
             self.evicted.notified().await;
             sleep(IO_DELAY).await;
+
             let has_tls = self.has_tls.load(Ordering::Relaxed);
-            // Close a silent connection at once, so that a flood of them doesn't delay other
-            // callers.
+            // Only a connection that has sent something gets a grace period. Closing silent
+            // connections at once keeps a flood of them from delaying other callers.
             if has_tls || self.received() > 0 {
                 let handshake = has_tls.then(|| self.port.handshakes.try_acquire().ok()).flatten();
                 let deadline =
                     self.opened_at + handshake.as_ref().map_or(REQUEST_GRACE, |_| HANDSHAKE_GRACE);
-                // An evicted connection is no longer counted, so its grace lasts only while it is
-                // small.
+
+                // The shared memory limit no longer covers an evicted connection. So the grace
+                // period stops early if the connection uses too much memory.
                 while Instant::now() < deadline && self.is_small() {
                     sleep_until(deadline.min(Instant::now() + REQUEST_GRACE)).await;
                 }
+
                 self.advance(Stage::Leaving);
                 sleep(IO_DELAY).await;
             }
         };
+
         tokio::select! {
             biased;
+            // The probation is already over: the connection has passed or was released.
             _ = self.fails() => return,
             () = timed_out => {}
             () = evicted => {}
@@ -390,15 +430,20 @@ mod tests {
         let start = Instant::now();
         let anonymous = connect_from(&port, 1);
         let identified = connect_from(&port, 1);
+
         sleep(IDENTIFY_TIMEOUT - IO_DELAY).await;
         anonymous.record_received(1);
         identified.pass(9);
+
         anonymous.shutdown_requested().await;
         assert_eq!(start.elapsed(), IDENTIFY_TIMEOUT);
         assert!(anonymous.fails().await);
         assert_eq!(start.elapsed(), IDENTIFY_TIMEOUT + DRAIN_TIMEOUT);
+
+        // Identification comes too late once the connection is closed.
         anonymous.pass(9);
         assert!(!anonymous.has_passed() && !identified.fails().await);
+
         anonymous.release();
         identified.release();
         assert_eq!(port.open_count(), 0);
@@ -409,26 +454,35 @@ mod tests {
         let port = OpenConnections::new(4, 9, 1 << 20);
         let identified = connect_from(&port, 1);
         identified.pass(4);
+
+        // The fifth connection exceeds the capacity, which evicts the oldest unidentified one.
         let [a, b, c, d] = [2, 3, 4, 5].map(|host| connect_from(&port, host));
         assert_eq!(closed(&[&identified, &a, &b]).await, [false, true, false]);
+
+        // A flood from host 4 evicts only connections of that host, so `b` survives.
         d.set_address([10, 0, 0, 4].into());
         let flood: Vec<_> = (0..100).map(|_| connect_from(&port, 4)).collect();
         assert_eq!(closed(&[&b, &c, &flood[97], &flood[99]]).await, [false, true, true, false]);
+
+        // Passing with a lower limit evicts `b`, because no address dominates any more.
         flood[99].pass(3);
         assert_eq!(closed(&[&identified, &b, &flood[98]]).await, [false, true, false]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_evicted_caller_may_finish_its_first_request_or_its_handshake() {
+        // The port has one slot and one handshake permit, so all but the newest are evicted.
         let port = OpenConnections::new(1, 2, 1 << 20);
         let [silent, plain, tls, more_tls, _newest] = [1; 5].map(|host| connect_from(&port, host));
         plain.record_received(1);
         tls.begin_tls();
         more_tls.begin_tls();
+
         sleep(REQUEST_GRACE / 2).await;
         silent.pass(9);
         plain.pass(9);
         assert!(!silent.has_passed() && plain.has_passed());
+
         sleep(HANDSHAKE_GRACE / 2).await;
         tls.pass(9);
         more_tls.pass(9);
@@ -442,10 +496,13 @@ mod tests {
         small.record_received(EXEMPT_BYTES);
         identified.record_received(EXEMPT_BYTES + 1_000);
         identified.pass(9);
+
+        // Together, `old` and `new` reach the limit exactly. One more byte evicts `old`.
         old.charge_memory(EXEMPT_BYTES + 1_000);
         old.release_memory(400);
         new.record_received(EXEMPT_BYTES + 400);
         assert_eq!(closed(&[&old]).await, [false]);
+
         new.record_received(1);
         assert_eq!(closed(&[&small, &identified, &old, &new]).await, [false, false, true, false]);
     }

@@ -1,5 +1,6 @@
-//! Verifies the certificates of other members. A known authority must have issued them, but the
-//! host name may differ: members are identified by recorded names, not by their address.
+//! Verifies the certificates of other members. A trusted CA must have issued the certificate, but
+//! it need not contain the dialed host name. Members are identified by the names that the cluster
+//! has registered for them, not by their addresses.
 
 pub(crate) mod unrevoked;
 
@@ -12,7 +13,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-/// Verifies only the authority. The caller checks the names after the handshake.
+/// Verifies that a trusted CA issued the server's certificate, and ignores the host name. The
+/// dialer checks the certificate's names after the handshake.
 #[derive(Debug)]
 pub(crate) struct AuthorityVerifier {
     pub(crate) authorities: Arc<RootCertStore>,

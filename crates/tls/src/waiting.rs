@@ -1,7 +1,9 @@
-//! Waits for external resources that may never respond: a name server, a command, a file on a lost
-//! mount. A long [`Wait`] is logged, and [`run_detached`] keeps it from blocking other tasks.
+//! Handles blocking calls that may never return, such as a DNS lookup, an external command, or a
+//! read from a lost mount. A [`Wait`] logs a warning if such a call takes long, and
+//! [`run_detached`] keeps the call from blocking other tasks.
 //!
-//! One thread logs all waits, so it works even while the waiting thread is stuck in a system call.
+//! A separate thread writes the warnings, so they appear even while the waiting thread is stuck in
+//! a system call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,16 +19,17 @@ use tokio::sync::{Semaphore, oneshot};
 const FIRST_LOG_DELAY_S: u64 = 5;
 /// Seconds between further log messages about the same wait.
 const LOG_INTERVAL_S: u64 = 30;
-/// Threads that may be stuck in the same kind of work. A newer attempt may succeed while an older
-/// one hangs.
+/// The maximum number of detached threads for one kind of work. It is more than one, because a new
+/// attempt may succeed while an older attempt hangs.
 const THREADS_MAX: usize = 4;
 
 static WAITS: Mutex<Waits> = Mutex::new(Waits::new());
 static PRINT: OnceLock<fn(&str)> = OnceLock::new();
-/// Permits for the threads of each kind of work that is running.
+/// For each kind of work that is currently running, the semaphore that limits its threads.
 static THREADS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
 
-/// A guard that logs a wait periodically until it is dropped.
+/// A guard to hold during a blocking call. A "still waiting" warning is logged periodically until
+/// the guard is dropped.
 #[must_use]
 pub struct Wait(u64);
 
@@ -38,20 +41,21 @@ struct Waits {
 }
 
 impl Wait {
-    /// Begins to wait for `what`. `advice` is what an operator can do. Neither may hold a secret.
+    /// Starts to track a wait. `description` names the awaited resource, and `advice` explains what
+    /// an operator can do about it. Both are logged, so neither may contain a secret.
     pub fn begin(what: String, advice: &'static str) -> Self {
         let mut waits = WAITS.lock();
         if !waits.has_thread {
-            // Without a thread this wait is not logged, and the next one tries again.
+            // If the logging thread can't be spawned, the next call tries again.
             waits.has_thread =
                 Builder::new().name("jeton-waits".to_owned()).spawn(log_waits).is_ok();
         }
         Self(waits.begin(what, advice))
     }
 
-    /// Begins to wait for a file.
+    /// Starts to track a wait for access to the file at `path`.
     pub fn for_file(path: &Path) -> Self {
-        let advice = "check that its disk or mount answers; if it is a pipe, check the program at \
+        let advice = "check that its disk or mount responds; if it is a pipe, check the program at \
                       its other end";
         Self::begin(format!("the file {}", path.display()), advice)
     }
@@ -89,24 +93,28 @@ impl Waits {
     }
 }
 
-/// Sets the function that prints the messages if there is no tracing subscriber, as in most
-/// commands.
+/// Sets the function that prints the "still waiting" warnings if no tracing subscriber is
+/// installed, which is the case in most CLI commands.
 pub fn print_with(print: fn(&str)) {
-    // The first call wins.
+    // Only the first call sets the function. Later calls are ignored.
     let _ = PRINT.set(print);
 }
 
-/// Logs the waits until none is left.
+/// Runs the logging thread, which logs the due warnings once a second, and exits when no wait is
+/// active.
 fn log_waits() {
     loop {
         sleep(Duration::from_secs(1));
+
         let mut waits = WAITS.lock();
         if waits.active.is_empty() {
             waits.has_thread = false;
             return;
         }
+
         let lines = waits.tick();
         drop(waits);
+
         for line in lines {
             match PRINT.get().filter(|_| !tracing::dispatcher::has_been_set()) {
                 Some(print) => print(&line),
@@ -116,9 +124,11 @@ fn log_waits() {
     }
 }
 
-/// Runs work that may block forever on a detached thread, which delays neither runtime shutdown nor
-/// process exit. If the caller cancels, the thread runs until the work returns. So the number of
-/// threads per `kind` is limited, and further callers queue.
+/// Runs `work`, which may block forever, on a detached thread. The thread delays neither runtime
+/// shutdown nor process exit.
+///
+/// Dropping the returned future doesn't stop the thread. To keep stuck threads from piling up, only
+/// a few threads per `kind` run at once, and further calls queue.
 ///
 /// # Errors
 /// If no thread can be started, or the work panicked.
@@ -127,7 +137,7 @@ pub async fn run_detached<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     let (sender, receiver) = oneshot::channel();
-    // The caller may have given up.
+    // Sending fails if the caller has dropped this future, and the result is then discarded.
     start(kind, Box::new(move || drop(sender.send(work())))).await?;
     receiver.await.map_err(|_| io::Error::other(format!("the thread for {kind} ended early")))
 }
@@ -179,7 +189,10 @@ mod tests {
             assert!(timed_out.is_err());
             stuck.push(release);
         }
+
         assert_eq!(run_detached("other", || 7).await.unwrap(), 7);
+
+        // A send succeeds only if its work got a thread. Queued work was dropped at its timeout.
         let running = stuck.iter().filter(|release| release.send(()).is_ok()).count();
         assert_eq!(running, THREADS_MAX);
         assert_eq!(run_detached("stuck", || 8).await.unwrap(), 8);

@@ -72,11 +72,13 @@ impl TestCa {
     }
 }
 
-/// Web servers announce HTTP/1.1 by ALPN, and may support only TLS 1.2.
+/// Third-party web servers may support only HTTP/1.1 and TLS 1.2, and the client must be able to
+/// call them.
 #[tokio::test]
 async fn client_connects_to_http1_server_with_tls_1_2() {
     let ca = TestCa::new();
     let files = ca.node(&["127.0.0.1"]);
+
     let certificate = CertificateDer::from_pem_file(&files.certificate).unwrap();
     let key = PrivateKeyDer::from_pem_file(&files.key).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -88,6 +90,7 @@ async fn client_connects_to_http1_server_with_tls_1_2() {
         .unwrap();
     server.alpn_protocols = vec![b"http/1.1".to_vec()];
     let server = TlsAcceptor::from(Arc::new(server));
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri: Uri = format!("https://{}/", listener.local_addr().unwrap()).parse().unwrap();
     tokio::spawn(async move {
@@ -100,6 +103,7 @@ async fn client_connects_to_http1_server_with_tls_1_2() {
             }
         }
     });
+
     let caller = || {
         let authorities = files.authorities.clone();
         ClientTls::new(Files { authorities, ..Files::default() }, None).oldest(Oldest::V1_2)
@@ -110,12 +114,13 @@ async fn client_connects_to_http1_server_with_tls_1_2() {
         stream.read_to_string(&mut response).await?;
         std::io::Result::Ok(response)
     };
+
     assert_eq!(call(caller().http1()).await.unwrap(), "HTTP/1.1 200");
-    assert!(call(caller()).await.is_err(), "it speaks no HTTP/2");
-    assert!(call(caller().http1().oldest(Oldest::V1_3)).await.is_err(), "nor TLS 1.3");
+    assert!(call(caller()).await.is_err(), "the server doesn't support HTTP/2");
+    assert!(call(caller().http1().oldest(Oldest::V1_3)).await.is_err(), "the server doesn't support TLS 1.3");
 }
 
-/// Receivers that poll for events may know no later TLS than 1.2 (RFC 8936 §4.3).
+/// Shared Signals receivers that poll for events may support only TLS 1.2 (RFC 8936 §4.3).
 #[tokio::test]
 async fn port_accepts_tls_1_2_only_if_configured() {
     let ca = TestCa::new();
@@ -129,12 +134,14 @@ async fn port_accepts_tls_1_2_only_if_configured() {
         .with_root_certificates(roots)
         .with_no_client_auth();
     let caller = TlsConnector::from(Arc::new(caller));
+
     for (oldest, is_accepted) in [(Oldest::V1_2, true), (Oldest::V1_3, false)] {
         let port = Port::open(Mode::Require, oldest, Callers::Clients, files.clone()).unwrap();
         let (uri, _server) = spawn_server(&port).await;
         let address = uri.authority().unwrap().as_str();
         let stream = TcpStream::connect(address).await.unwrap();
         let name = ServerName::try_from("127.0.0.1").unwrap();
+
         let call = async {
             let mut stream = caller.connect(name, stream).await?;
             stream.write_all(b"ping").await?;
@@ -150,11 +157,13 @@ fn port(mode: Mode, callers: Callers, files: Files) -> Arc<Port> {
     Port::open(mode, Oldest::V1_3, callers, files).unwrap()
 }
 
-/// Spawns a server that responds to one `ping` with `pong`, and returns the handshake result.
+/// Spawns a server that responds to one `ping` with `pong`. Returns its URI, and a task that yields
+/// the result of the handshake.
 async fn spawn_server(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<Handshake>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let port = Arc::clone(port);
+
     let task = tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await?;
@@ -191,28 +200,36 @@ async fn optional_client_certificate_identifies_the_caller() {
     let ca = TestCa::new();
     let port = port(Mode::Require, Callers::Clients, ca.node(&["127.0.0.1", "node.example"]));
     let identity = ca.files("web", Purpose::Client, &["web.example", "spiffe://example/web"]);
+
     let (uri, served) = spawn_server(&port).await;
     ping(client(identity.clone(), None), &uri).await.unwrap();
     let handshake = served.await.unwrap().unwrap();
-    let names = &handshake.certificate().expect("it was shown").names;
+    let names = &handshake.certificate().expect("the client presented a certificate").names;
     assert!(names.has("web.example") && names.has("spiffe://example/web"), "{names:?}");
+
+    // A client without a certificate can connect, too.
     let anonymous = Files { authorities: identity.authorities.clone(), ..Files::default() };
     let (uri, served) = spawn_server(&port).await;
     ping(client(anonymous.clone(), Some("node.example")), &uri).await.unwrap();
     let handshake = served.await.unwrap().unwrap();
     assert!(handshake.is_encrypted() && handshake.certificate().is_none());
+
+    // The client refuses a server whose certificate lacks the expected name.
     let (uri, _served) = spawn_server(&port).await;
     let error = ping(client(anonymous, Some("other.example")), &uri).await.unwrap_err();
     assert!(error.contains("other.example"), "{error}");
 }
 
-/// A stolen certificate: callers that present it are refused, and their connections are cut.
+/// Once a certificate is revoked, its open connections are closed, and new connections that present
+/// it are refused.
 #[tokio::test]
 async fn revoked_certificate_is_refused_immediately() {
     let ca = TestCa::persisted();
     let files = ca.node(&["127.0.0.1"]);
     let port = port(Mode::Require, Callers::Clients, files.clone());
     let stolen = ca.files("web", Purpose::Client, &["web.example"]);
+
+    // Open a connection while the certificate is still valid.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri: Uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
     let mut dial = client(stolen.clone(), None);
@@ -228,18 +245,23 @@ async fn revoked_certificate_is_refused_immediately() {
     };
     let (_open, mut accepted) = tokio::join!(call, accept);
     accepted.write_all(b"data").await.unwrap();
+
+    // The revocation closes the open connection, and new connections are refused.
     jeton_pki::revoke(ca.dir.path(), std::slice::from_ref(&stolen.certificate)).unwrap();
     assert!(port.reload().unwrap());
     let write_error = accepted.write_all(b"data").await.unwrap_err();
     assert!(write_error.to_string().contains("was revoked"), "{write_error}");
+
     let (uri, served) = spawn_server(&port).await;
     let error = ping(client(stolen.clone(), None), &uri).await.unwrap_err();
     assert!(error.contains("the caller's certificate, which was revoked"), "{error}");
     assert!(served.await.unwrap().is_err());
+
     // A renewed certificate is accepted. A node's revoked certificate is refused by its clients.
     let renewed = ca.files("web", Purpose::Client, &["web.example"]);
     let (uri, _served) = spawn_server(&port).await;
     ping(client(renewed.clone(), None), &uri).await.unwrap();
+
     jeton_pki::revoke(ca.dir.path(), &[files.certificate]).unwrap();
     let (uri, _served) = spawn_server(&port).await;
     let error = ping(client(renewed, None), &uri).await.unwrap_err();
@@ -262,6 +284,7 @@ async fn callers_without_tls_are_served_or_refused_with_a_reason() {
             let mut stream = TcpStream::connect(uri.authority().unwrap().as_str()).await.unwrap();
             stream.write_all(call.as_bytes()).await.unwrap();
             stream.shutdown().await.unwrap();
+
             let mut response = Vec::new();
             if mode == Mode::Require {
                 stream.read_to_end(&mut response).await.unwrap();
@@ -284,16 +307,20 @@ async fn reload_applies_new_certificate_only_with_its_matching_key() {
     let port = port(Mode::Require, Callers::Clients, files.clone());
     let first = port.certificate();
     assert!(!port.reload().unwrap(), "nothing has changed");
+
+    // Issue a new certificate, but put the old key back.
     let key = std::fs::read_to_string(&files.key).unwrap();
     ca.node(&["127.0.0.1", "renewed.example"]);
     let new_key = std::fs::read_to_string(&files.key).unwrap();
     ca.write("node-key.pem", &key);
     let error = port.reload().unwrap_err().to_string();
     assert!(error.contains("is not the key of the certificate"), "{error}");
-    assert_eq!(port.certificate(), first, "half of a pair changes nothing");
+    assert_eq!(port.certificate(), first, "a failed reload must keep the old certificate");
+
     ca.write("node-key.pem", &new_key);
     assert!(port.reload().unwrap());
     assert!(port.certificate().names.has("renewed.example"));
+
     let (uri, served) = spawn_server(&port).await;
     let caller = client(
         Files { authorities: files.authorities.clone(), ..Files::default() },
@@ -321,9 +348,12 @@ async fn unknown_ca_is_refused_by_client_and_server() {
     let other_ca = TestCa::new();
     let port = port(Mode::Require, Callers::Members, ca.node(&["127.0.0.1"]));
     let foreign = other_ca.files("web", Purpose::Client, &["web.example"]);
+
     let (uri, _served) = spawn_server(&port).await;
     let error = ping(client(foreign.clone(), None), &uri).await.unwrap_err();
     assert!(error.contains("an authority that is not trusted here"), "{error}");
+
+    // Once the client trusts the server's CA, the server still refuses the client's certificate.
     let trusting = Files { authorities: ca.node(&["127.0.0.1"]).authorities, ..foreign };
     let (uri, served) = spawn_server(&port).await;
     assert!(ping(client(trusting, None), &uri).await.is_err());
@@ -345,13 +375,16 @@ async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode()
     let required = port(Mode::Require, Callers::Members, files.clone());
     let dial =
         |port: &Arc<Port>, name| Dialer::members(Arc::clone(port), Arc::new(NameVerifier(name)));
+
     let (uri, served) = spawn_server(&required).await;
     ping(dial(&required, "node1.example"), &uri).await.unwrap();
     assert!(served.await.unwrap().unwrap().certificate().is_some());
+
     let (uri, _served) = spawn_server(&required).await;
     let error = ping(dial(&required, "node2.example"), &uri).await.unwrap_err();
     assert!(error.contains("not node2.example"), "{error}");
 
+    // Dial a member that doesn't use TLS.
     let preferred = port(Mode::Prefer, Callers::Members, files);
     for (local_port, allows_plaintext) in [(&preferred, true), (&required, false)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -366,6 +399,7 @@ async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode()
                 }
             }
         });
+
         let result = ping(dial(local_port, "node1.example"), &uri).await;
         assert_eq!(result.is_ok(), allows_plaintext, "{result:?}");
         older.abort();
@@ -378,10 +412,12 @@ async fn a_connection_to_a_member_ends_when_its_certificate_is_revoked() {
     let local_port = port(Mode::Require, Callers::Members, ca.node(&["127.0.0.1"]));
     let stolen = ca.files("stolen", Purpose::Node, &["127.0.0.1"]);
     let other = port(Mode::Require, Callers::Members, stolen.clone());
+
     let (uri, _served) = spawn_server(&other).await;
     let mut dial = Dialer::members(Arc::clone(&local_port), Arc::new(NameVerifier("127.0.0.1")));
     let mut open = dial.call(uri).await.unwrap().into_inner();
     open.write_all(b"pi").await.unwrap();
+
     jeton_pki::revoke(ca.dir.path(), &[stolen.certificate]).unwrap();
     local_port.reload().unwrap();
     let write_error = open.write_all(b"ng").await.unwrap_err();
@@ -397,11 +433,13 @@ fn open_result(ca: &TestCa, certificate: &[u8], key: &[u8]) -> String {
         file.persist(&path).unwrap();
         path
     };
+
     let files = Files {
         certificate: write("certificate", certificate),
         key: write("key", key),
         authorities: PathBuf::new(),
     };
+
     match Port::open(Mode::Require, Oldest::V1_3, Callers::Clients, files) {
         Ok(_) => "fine".to_owned(),
         Err(error) => error.to_string(),
@@ -415,12 +453,14 @@ fn common_certificate_file_variants_load_or_report_the_cause() {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap();
     let certificate = read(&files.certificate);
     let key = read(&files.key);
+
     let with_bom = format!("\u{feff}{certificate}");
     let windows = certificate.replace('\n', "\r\n");
     let annotated = format!("subject=/CN=node\nissuer=/CN=test\n{certificate}");
     for text in [&certificate, &with_bom, &windows, &annotated] {
         assert_eq!(open_result(&ca, text.as_bytes(), key.as_bytes()), "fine", "{text}");
     }
+
     let utf16: Vec<u8> = std::iter::once(0xfeff)
         .chain(certificate.encode_utf16())
         .flat_map(u16::to_le_bytes)
@@ -428,6 +468,7 @@ fn common_certificate_file_variants_load_or_report_the_cause() {
     let under_passphrase = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
     let c = certificate.as_bytes();
     let k = key.as_bytes();
+
     for (certificate, key, expected) in [
         (k, c, "contains a private key and no certificate: are the two files mixed up?"),
         (c, c, "contains a certificate and no private key"),

@@ -1,22 +1,28 @@
-//! Decides whether an access token is still usable: for `CheckAccess`, and in a client's local
-//! view.
+//! Decides whether an access token has been revoked. Nodes use this module for `CheckAccess`, and
+//! the client library uses it for checks against its local view.
 //!
-//! The store does not keep access tokens. [`check_claims`] compares the token's claims with the
-//! revocations in force: denials, revoked families, cutoffs. The order is always the same:
+//! Jeton does not store access tokens. Instead, [`check_claims`] compares the token's claims with
+//! the current revocations: revoked `jti`s, revoked families, and cutoffs. The checks always run in
+//! this order:
 //!
 //! ```text
-//!  jti ─▶ suspensions ─▶ session, family: their own ─▶ cutoffs by position ─▶ roots ─▶ by `iat`
+//!  jti ─▶ suspensions ─▶ revoked session or family ─▶ cutoffs by position ─▶ roots ─▶ by `iat`
 //!                                                                      (only on nodes)
 //! ```
 //!
-//! The position claim is exact, because it is in the same order as the cutoffs. A family is exact
-//! where its row can be read, because the row contains its origin. Seconds are not exact: a token
-//! with only `iat` counts as older than a cutoff if it was issued up to [`limits::ACCESS_SKEW`]
-//! after it. A missing claim matches nothing, so always provide subject and client.
+//! A cutoff revokes only the tokens that are older than it. There are three ways to decide that:
 //!
-//! A token does not contain the position of its user's authentication. So `RequireReauthentication`
-//! ends all older access tokens of the subject, as a cutoff does. A family that it spares can issue
-//! a new one.
+//! - The position claim gives an exact result, because cutoffs have positions, too.
+//! - The token's family gives an exact result on a node, because the family's row contains its
+//!   origin.
+//! - `iat` is approximate, because clocks differ. A token with only `iat` counts as older than a
+//!   cutoff even if it was issued up to [`limits::ACCESS_SKEW`] after the cutoff.
+//!
+//! A revocation can't match a claim that is missing, so always provide the subject and the client.
+//!
+//! An access token does not record the position at which its user authenticated. So
+//! `RequireReauthentication` revokes all older access tokens of the subject, as a cutoff does. A
+//! family that stays active can then issue a new access token.
 
 use crate::ids::{FamilyId, Position, UnixMs};
 use crate::limits;
@@ -47,7 +53,7 @@ pub struct Denied {
     pub at: UnixMs,
 }
 
-/// The claim that an access token was denied by.
+/// Identifies the claim because of which an access token was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Basis {
@@ -59,14 +65,15 @@ pub enum Basis {
     Session,
     /// The token's family is revoked. This check is exact.
     Family,
-    /// The token's position is before a cutoff. This check is exact.
+    /// The token's position claim is lower than the position of a matching cutoff. This check is
+    /// exact.
     Position,
     /// The token was issued before a cutoff, or up to [`limits::ACCESS_SKEW`] after it. This check
     /// is approximate, because it depends on clocks.
     IssuedAt,
 }
 
-/// A revocation in force.
+/// The cause, position and time of a revocation or suspension that currently applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
     /// The kind of revocation or suspension.
@@ -85,7 +92,8 @@ impl From<&RevokedBy> for Mark {
 }
 
 impl Mark {
-    /// Returns the denial of a token that this revocation matched by `basis`.
+    /// Converts this revocation into an [`Access::Denied`] result. `basis` is the claim by which
+    /// the revocation matched the token.
     #[inline]
     pub fn into_denial(self, basis: Basis) -> Access {
         let Self { cause, position, at } = self;
@@ -93,10 +101,12 @@ impl Mark {
     }
 }
 
-/// The state of the roots of a token's family or, without a family, of its session.
+/// Whether any root of an access token's family, such as its subject or grant, has been revoked.
+/// For a token without a family, this describes the roots of its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lineage {
-    /// The rows of the roots are not available here.
+    /// The roots can't be checked, because the necessary rows are unavailable, as in a client's
+    /// local view.
     Unknown,
     /// No root has been revoked since the family's origin.
     Active,
@@ -104,12 +114,14 @@ pub enum Lineage {
     Revoked(Basis, Mark),
 }
 
-/// The revocations in force, as [`check_claims`] queries them.
+/// The source in which [`check_claims`] looks up revocations: a node's state, or a client's local
+/// view.
 pub trait RevocationFacts {
     /// The error of a failed query.
     type Error;
 
-    /// Returns the denial of an access token of this client.
+    /// Returns the revocation of the access token with this `jti` and OAuth client, if there is
+    /// one.
     ///
     /// # Errors
     /// If the query fails.
@@ -125,30 +137,35 @@ pub trait RevocationFacts {
         client: Option<&str>,
     ) -> Result<Option<Mark>, Self::Error>;
 
-    /// Returns the end of a session itself, regardless of its roots.
+    /// Returns the revocation that ended this session directly. Revocations of the session's roots
+    /// are not considered.
     ///
     /// # Errors
     /// If the query fails.
     fn session(&self, session: &str) -> Result<Option<Mark>, Self::Error>;
 
-    /// Returns the revocation of a family itself or, without one, its suspension, regardless of its
-    /// roots.
+    /// Returns the family's direct revocation, or its suspension if it is not revoked. Revocations
+    /// of the family's roots are not considered.
     ///
     /// # Errors
     /// If the query fails.
     fn family(&self, family: FamilyId) -> Result<Option<Mark>, Self::Error>;
 
-    /// Returns the state of the roots of a token's family or, without a family, of its session.
+    /// Returns whether any root of the token's family has been revoked. For a token without a
+    /// family, checks the roots of its session.
     ///
     /// # Errors
     /// If the query fails.
     fn lineage(&self, claims: &Claims<'_>) -> Result<Lineage, Self::Error>;
 
-    /// The masks of the existing cutoffs: bit *m* stands for mask *m*.
+    /// Returns which kinds of cutoffs exist, as a bit set. A cutoff's mask encodes which of
+    /// subject, client, device and session it names. Bit *m* of the result is set if a cutoff with
+    /// mask *m* exists.
     fn cutoff_masks(&self) -> u16;
 
-    /// Returns the newest cutoff with exactly these names, in the order subject, client, device,
-    /// session. Returns `None` if the cutoff spares the token's family or session.
+    /// Returns the newest cutoff for exactly these `names`, which are the subject, client, device
+    /// and session. Returns `None` if there is no such cutoff, or if it exempts the token's family
+    /// or session.
     ///
     /// # Errors
     /// If the query fails.
@@ -166,7 +183,8 @@ pub trait RevocationFacts {
     fn reauthentication(&self, subject: &str) -> Result<Option<Mark>, Self::Error>;
 }
 
-/// Checks an access token by its claims.
+/// Checks whether any revocation or suspension in `facts` applies to an access token with these
+/// claims.
 ///
 /// # Errors
 /// The error of `facts` if a query fails.
@@ -179,33 +197,41 @@ pub fn check_claims<F: RevocationFacts>(
     {
         return Ok(mark.into_denial(Basis::Jti));
     }
+
     if let Some(mark) = facts.suspension(claims.subject, claims.client)? {
         return Ok(mark.into_denial(Basis::Suspension));
     }
+
     if let Some(session) = claims.session
         && let Some(mark) = facts.session(session)?
     {
         return Ok(mark.into_denial(Basis::Session));
     }
+
     if let Some(family) = claims.family
         && let Some(mark) = facts.family(family)?
     {
         return Ok(mark.into_denial(Basis::Family));
     }
+
     if let Some(position) = claims.position
         && let Some(mark) = first_cutoff(facts, claims, |cutoff| position < cutoff.position)?
     {
         return Ok(mark.into_denial(Basis::Position));
     }
+
     match facts.lineage(claims)? {
         Lineage::Revoked(basis, mark) => return Ok(mark.into_denial(basis)),
-        // The state of its roots is more current than any claim.
+        // The stored roots are authoritative, so the approximate check by `iat` is unnecessary.
         Lineage::Active => return Ok(Access::Active),
         Lineage::Unknown => {}
     }
+
+    // The position has already been checked exactly, so don't fall back to `iat`.
     if claims.position.is_some() {
         return Ok(Access::Active);
     }
+
     // A token without `iat` may be older than any cutoff.
     let issued_at = claims.issued_at.unwrap_or(UnixMs(0));
     let older = |cutoff: &Mark| issued_at <= cutoff.at.plus(limits::ACCESS_SKEW);
@@ -213,7 +239,8 @@ pub fn check_claims<F: RevocationFacts>(
     Ok(first.map_or(Access::Active, |mark| mark.into_denial(Basis::IssuedAt)))
 }
 
-/// Returns the first matching cutoff for which `applies` is true.
+/// Returns the earliest cutoff that matches the claims, and for which `applies` is true. A
+/// `RequireReauthentication` of the subject counts as a cutoff.
 fn first_cutoff<F: RevocationFacts>(
     facts: &F,
     claims: &Claims<'_>,
@@ -224,6 +251,8 @@ fn first_cutoff<F: RevocationFacts>(
     if let Some(subject) = claims.subject {
         first = facts.reauthentication(subject)?.filter(&applies);
     }
+
+    // Look up each combination of subject, client, device and session for which cutoffs exist.
     for mask in (0..MASK_COUNT).filter(|mask| masks & (1 << mask) != 0) {
         let Some(names) = masked(claims.names(), mask) else { continue };
         let Some(mark) = facts.cutoff(mask, names, claims)? else { continue };
@@ -231,5 +260,6 @@ fn first_cutoff<F: RevocationFacts>(
             first = Some(mark);
         }
     }
+
     Ok(first)
 }

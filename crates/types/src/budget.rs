@@ -1,18 +1,19 @@
-//! The cost of a command or a read. Work is counted, never timed, so all replicas agree on it.
+//! Measures and limits the cost of a command or a read. The cost is computed from rows and bytes,
+//! and never from elapsed time, so all replicas get the same result.
 //!
 //! ```text
 //!  rule ──► Metered ──► rows        every row that is read or written is paid from the budget
 //!    └── is_spent? ──► stop, or refuse before anything has changed
 //! ```
 //!
-//! A budget interrupts nothing by itself. Each loop over rows checks `ReadTables::is_spent` and
-//! handles exhaustion: a sweep leaves the rest to its next step, a listing ends its page, a
-//! creation is refused, and a revocation takes a cheaper path. [`Operation::budget`] lists the
-//! bound of each operation.
+//! An exhausted budget does not interrupt anything by itself. Each loop over rows must check
+//! `ReadTables::is_spent` and react: a sweep leaves the remaining rows to its next step, a listing
+//! returns a shorter page, a creation is refused, and a revocation takes a cheaper path.
+//! [`Operation::budget`] lists the limit of each operation.
 //!
-//! From [`Level::OF_BUDGETS`] on, the prices decide what apply does. So a price can only change
-//! with a level, and what apply reads must never depend on a cache or on the kind of build: see
-//! `unmetered`.
+//! From [`Level::OF_BUDGETS`] on, these costs affect the result of applying a command, so they must
+//! be identical on all replicas. Therefore a cost may change only with a new level. Also, the reads
+//! that are charged must never depend on a cache or on the build profile: see `unmetered`.
 //!
 //! [`Operation::budget`]: crate::command::Operation::budget
 //! [`Level::OF_BUDGETS`]: crate::level::Level::OF_BUDGETS
@@ -31,15 +32,18 @@ impl Work {
     pub const NONE: Self = Self(0);
     /// The budget of one command, or of one read.
     pub const COMMAND: Self = Self(limits::WORK_MAX as u64);
-    /// The budget of one step of a sweep, a listing or a pipeline, which continues afterwards.
+    /// The budget of one step of a sweep, a listing or a pipeline. Any remaining work continues in
+    /// the next step.
     pub const STEP: Self = Self(limits::STEP_WORK_MAX as u64);
-    /// After this much work, a log entry leaves its remaining commands to a later one.
+    /// The budget of one log entry. Once it is spent, the entry's remaining commands are deferred
+    /// to a later entry.
     pub const ENTRY: Self = Self(limits::ENTRY_WORK_MAX as u64);
     /// A command or read above this threshold is *costly*. Nodes rate-limit costly work per tenant.
     pub const ORDINARY: Self = Self(limits::ORDINARY_WORK_MAX as u64);
-    /// Work above this threshold is *heavy*, and has a stricter rate limit. Steps stay below it.
+    /// Work above this threshold is *heavy*, and has a stricter rate limit than costly work. Work
+    /// that is limited by [`Work::STEP`] stays below this threshold.
     pub const HEAVY: Self = Self(2 * Self::STEP.0);
-    /// More than any command can do.
+    /// A budget that no command can exhaust.
     pub const UNLIMITED: Self = Self(u64::MAX);
 
     /// Returns the cost of finding, writing or removing `count` rows, excluding their bytes.
@@ -56,7 +60,8 @@ impl Work {
         Self(bytes as u64)
     }
 
-    /// Returns the cost of writing `bytes`, which includes digests, checkpoints and base files.
+    /// Returns the cost of writing `bytes`. It includes the later cost of hashing these bytes, and
+    /// of copying them into checkpoints and base files.
     #[inline]
     #[must_use]
     pub const fn written(bytes: usize) -> Self {
@@ -132,7 +137,8 @@ impl Budget {
         self.spent.set(self.spent.get() + work);
     }
 
-    /// Forgets the work that was counted since [`Budget::spent`] returned `spent`.
+    /// Resets the spent work to `spent`, an earlier result of [`Budget::spent`]. This refunds all
+    /// work that was charged since then.
     #[inline]
     pub fn reset_to(&self, spent: Work) {
         self.spent.set(spent);
@@ -152,7 +158,7 @@ impl Budget {
         self.max - self.spent()
     }
 
-    /// Whether there was more work than the budget allows.
+    /// Returns whether the spent work exceeds the budget.
     #[inline]
     #[must_use]
     pub fn is_spent(&self) -> bool {

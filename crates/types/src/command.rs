@@ -1,6 +1,7 @@
 //! The commands of the state machine. Every write of the system is a [`Command`] in an [`Entry`].
 //!
-//! Append new variants, never insert them: bincode numbers them, and golden files pin their bytes.
+//! Add new enum variants only at the end. bincode encodes a variant by its index, so an insertion
+//! would change stored bytes, which golden files check.
 
 /// Implements `Serialize` and `Debug` for a secret. Binary formats store the bytes unchanged, while
 /// human-readable output is redacted.
@@ -91,16 +92,17 @@ pub use transact::{Comparison, NotTransactional, Part, Transact};
 pub struct Entry {
     /// Median of the wall clocks that a majority of voters reported to the leader.
     pub stamp: UnixMs,
-    /// Milliseconds on the leader's monotonic clock since its own previous entry; 0 after a change
-    /// of leader. This advances lease time.
+    /// The time by which this entry advances the clock for lock leases. It is the time on the
+    /// leader's monotonic clock since the same leader's previous entry, and 0 for the first entry
+    /// of a new leader.
     pub lease_advance: DurationMs,
     /// The commands, at most [`BATCH_COMMANDS_MAX`].
     #[serde(deserialize_with = "deserialize_commands")]
     pub commands: Vec<Arc<Command>>,
 }
 
-/// Deserializes the commands, checking their count before allocating, because an encoded command
-/// can be as small as one byte.
+/// Deserializes an entry's commands, and checks their count before allocating. An encoded command
+/// can be as small as one byte, so a small input could otherwise cause a large allocation.
 fn deserialize_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Command>>, D::Error> {
     struct CommandsVisitor;
     impl<'de> Visitor<'de> for CommandsVisitor {
@@ -115,6 +117,7 @@ fn deserialize_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Co
             if count > BATCH_COMMANDS_MAX {
                 return Err(de::Error::invalid_length(count, &self));
             }
+
             let mut commands = Vec::with_capacity(count);
             while let Some(command) = list.next_element()? {
                 commands.push(command);
@@ -122,6 +125,7 @@ fn deserialize_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Co
             Ok(commands)
         }
     }
+
     from.deserialize_seq(CommandsVisitor)
 }
 
@@ -130,14 +134,15 @@ fn deserialize_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Co
 pub struct Command {
     /// The tenant that the command changes; `None` for maintenance.
     pub tenant: Option<TenantId>,
-    /// The request's age and its id, which every retry repeats; `None` for maintenance.
+    /// The request's id, which stays the same across retries, and its age. `None` for maintenance
+    /// commands.
     pub request: Option<RequestName>,
     /// The operation to perform.
     pub operation: Operation,
 }
 
 impl Command {
-    /// Adds the time that a node held the command to its age.
+    /// Adds `elapsed`, the time that the command has spent on a node, to the age of its request.
     #[inline]
     pub fn add_age(&mut self, elapsed: DurationMs) {
         if let Some(request) = &mut self.request {
@@ -151,8 +156,8 @@ impl Command {
 pub struct RequestName {
     /// 16 random bytes chosen by the caller.
     pub id: RequestId,
-    /// Time since the first attempt, by monotonic clocks: the client's, plus the time on every node
-    /// that held the request.
+    /// The time since the client's first attempt. It is the sum of the time spent in the client and
+    /// on every node that handled the request, each measured by a monotonic clock.
     pub age: DurationMs,
 }
 
@@ -164,13 +169,13 @@ pub enum Operation {
     CreateTenant(CreateTenant),
     /// Changes the named settings of a tenant.
     SetTenant(SetTenant),
-    /// Creates a new key. Old ones still verify tokens.
+    /// Creates a new token key for the tenant. Tokens made with older keys remain valid.
     RotateTenantKey(RotateTenantKey),
     /// Marks a key as compromised: replayed tokens with this key no longer revoke families.
     MarkKeyCompromised(MarkKeyCompromised),
     /// Starts a family of refresh tokens.
     CreateFamily(Box<CreateFamily>),
-    /// Exchanges the head of a family for its successor.
+    /// Exchanges a family's current refresh token for its successor.
     Rotate(Box<Rotate>),
     /// Confirms that the client received the presented token, without rotating it.
     Touch(Touch),
@@ -180,25 +185,29 @@ pub enum Operation {
     RevokeFamily(RevokeFamily),
     /// Revokes the family of a presented refresh token (RFC 7009).
     RevokeToken(RevokeToken),
-    /// Revokes everything that matches, with one row.
+    /// Revokes all logins that match the criteria. It writes a single row, however many logins
+    /// match.
     RevokeWhere(Box<RevokeWhere>),
-    /// Reclaims rows that no reply depends on any more. Callers see no change.
+    /// Removes expired rows that can no longer affect any reply. Callers see no change.
     Sweep(Sweep),
-    /// Makes every replica remember its digest at this position.
+    /// Makes every replica record the digest of its state at this position, so that the replicas
+    /// can be compared.
     DigestAt,
     /// Revokes everything that was created from an earlier authentication of a subject.
     RequireReauthentication(RequireReauthentication),
     /// Acquires a lock, or queues for it.
     Acquire(Acquire),
-    /// Extends leases, counted from now.
+    /// Extends the leases of locks. Each lease's TTL starts again from now.
     Renew(Renew),
     /// Releases a lock.
     Release(Release),
-    /// Publishes the result of a single flight to all waiters.
+    /// Publishes the result that a lock's holder has computed to all callers that wait for the lock
+    /// (single flight).
     Publish(Publish),
-    /// Cancels an [`Operation::Acquire`]: removes its place in the queue, or releases its lock.
+    /// Cancels an [`Operation::Acquire`]: removes the request from the lock's queue, or releases
+    /// the lock if it was already granted.
     Withdraw(Withdraw),
-    /// Ends the leases and waits whose lease time has run out.
+    /// Releases the locks whose leases have expired, and removes the waiters that have timed out.
     ExpireLeases(Sweep),
     /// Starts a single sign-on session.
     CreateSession(Box<CreateSession>),
@@ -207,7 +216,7 @@ pub enum Operation {
     /// Ends a session, revokes all families that are bound to it, and returns the clients to
     /// notify.
     EndSession(EndSession),
-    /// Suspends a root.
+    /// Suspends a subject, OAuth client, family or tenant until it is resumed.
     Suspend(Suspend),
     /// Ends a suspension.
     Resume(Resume),
@@ -215,44 +224,51 @@ pub enum Operation {
     SetRecordKind(SetRecordKind),
     /// Creates or replaces a record.
     PutRecord(Box<PutRecord>),
-    /// Looks up a record of a kind that counts misses.
+    /// Looks up a record of a kind that has [`AttemptLimits`]. This is a write, because failed
+    /// lookups are counted.
     LookUpRecord(LookUpRecord),
     /// Deletes a record. The store still remembers whether it was consumed.
     DeleteRecord(DeleteRecord),
-    /// Deletes all records with an index key, with one row.
+    /// Deletes all records that have a given index key. It writes a single row, however many
+    /// records match.
     DeleteRecords(DeleteRecords),
     /// Deletes expired records that were retained by [`OnExpiry::Keep`].
     CollectExpired(CollectExpired),
-    /// Returns a record's value, exactly once.
+    /// Consumes a one-time record, such as an authorization code. Only the first caller receives
+    /// its value.
     Consume(Box<Consume>),
-    /// Reports whether a proof was seen before.
+    /// Records the id of a single-use proof, such as a DPoP proof or a client assertion, and
+    /// reports whether the proof was presented before.
     SeenOnce(SeenOnce),
     /// Revokes an access token by its `jti` (RFC 7009).
     RevokeAccessToken(RevokeAccessToken),
     /// Performs several operations if all comparisons hold: either all of them or none.
     Transact(Box<Transact>),
-    /// Marks the rows that a predicate matches as revoked. Callers see no change.
+    /// Writes an earlier predicate's revocation into the rows that it matches. Callers see no
+    /// change, because the predicate already applies to those rows.
     SweepRevocation(SweepRevocation),
-    /// Puts a level in force that every member supports.
+    /// Raises the cluster's level, which enables newer features. Every member must support the new
+    /// level.
     RaiseLevel(Level),
-    /// Undoes the last jump of the clock.
+    /// Undoes the most recent forward jump of the cluster's clock.
     SetClockBack(SetClockBack),
     /// Defines an identity that may call the store, and its permissions.
     SetIdentity(Box<SetIdentity>),
-    /// Saves the name in a member's certificate.
+    /// Registers the name that a member's TLS certificate must contain.
     NameMember(NameMember),
     /// Changes the named fields of a record and leaves all others unchanged.
     UpdateRecord(Box<UpdateRecord>),
-    /// Revokes everything that belongs to a grant, and what is created later from its older
-    /// records.
+    /// Revokes everything that belongs to a grant. The revocation also covers anything that is
+    /// later created from the grant's existing records, such as a family from an unused code.
     RevokeGrant(RevokeGrant),
-    /// Saves the progress of a node's audit log.
+    /// Stores the sequence number and MAC of the latest line in a node's audit log.
     NoteAudit(NoteAudit),
     /// Defines an OAuth client and its permissions.
     SetOauthClient(Box<SetOauthClient>),
-    /// Revokes everything that belongs to a subject, and removes some of its rows.
+    /// Runs one step of erasing a subject's personal data. The first step revokes all of the
+    /// subject's logins, and each step removes a batch of rows.
     EraseSubject(Box<EraseSubject>),
-    /// Sets the issuer that signs for a tenant, and its keys.
+    /// Sets the issuer name and the keys with which a tenant signs its events and status lists.
     SetIssuer(Box<SetIssuer>),
     /// Configures a receiver of a tenant's revocation events, and the delivery method.
     SetStream(Box<SetStream>),
@@ -266,7 +282,7 @@ pub enum Operation {
     RunKeys(Box<RunKeys>),
     /// Deletes a tenant permanently, and removes a batch of its rows.
     DeleteTenant(DeleteTenant),
-    /// Configures which checks nodes serve from their local state.
+    /// Configures which checks a node may serve from its own state, without contacting a quorum.
     SetLocalChecks(SetLocalChecks),
 }
 
@@ -319,28 +335,29 @@ operations!(
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "CreateTenant")]
 pub struct CreateTenant {
-    /// Limits and defaults.
+    /// The new tenant's limits and defaults.
     pub settings: TenantSettings,
     /// 32 random bytes for the first key, drawn by the node that received the request.
     pub key: KeyMaterial,
-    /// Whether the name may be that of a deleted tenant.
+    /// Whether the new tenant may reuse the name of a deleted tenant.
     pub reuse_name: bool,
 }
 
 /// See [`Operation::SetTenant`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SetTenant {
-    /// The settings to change. All others keep the value that they have when the command is
-    /// applied. So a retry is the same request, even if other callers changed settings meanwhile.
+    /// The settings to change. The command carries only these changes, and not the complete
+    /// settings. So a retry is identical to the first attempt, even if other callers have changed
+    /// other settings in between.
     pub changes: SettingsChange,
-    /// The version that the settings must still have, if given.
+    /// If set, the change applies only if the settings still have this version.
     pub version: Option<u64>,
 }
 
 /// See [`Operation::RotateTenantKey`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RotateTenantKey {
-    /// 32 random bytes.
+    /// 32 random bytes for the new key.
     pub key: KeyMaterial,
 }
 
@@ -395,36 +412,40 @@ macro_rules! settings {
 }
 
 settings! {
-    /// Grace of families that set none. Default 30 s, at most [`crate::limits::GRACE_MAX`].
+    /// The grace period for families that don't specify one. Default 30 s, at most
+    /// [`crate::limits::GRACE_MAX`].
     grace_default: DurationMs = DurationMs::from_secs(30);
-    /// Longest absolute lifetime of a family; also its default. Default 400 days.
+    /// The maximum absolute lifetime of a family. It is also the lifetime of families that don't
+    /// specify one. Default 400 days.
     family_lifetime_max: DurationMs = crate::limits::FAMILY_LIFETIME_MAX;
-    /// Idle lifetime of families that set none. Default 30 days.
+    /// The idle lifetime for families that don't specify one. Default 30 days.
     idle_default: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
     /// Longest lifetime of the access tokens that this tenant issues. Default 24 h.
     access_ttl_max: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-    /// How many rotations of one family are allowed at once. Default 16, at least 1.
+    /// The burst size of the rate limit on each family's rotations. Default 16, at least 1.
     rotation_burst: u32 = 16;
-    /// How many rotations of one family are allowed per second in the long run. Default 1; 0 means
-    /// no limit.
+    /// The sustained rate limit on each family's rotations, per second. Default 1; 0 means no
+    /// limit.
     rotations_per_s: u32 = 1;
     /// Shadow mode: reuse of a spent token only raises an event, and revokes nothing. Default off.
     shadow: bool = false;
-    /// Soft quota of family rows: creations beyond it succeed, and report it. Default 0: none.
+    /// A soft quota on the number of stored families. Creating a family beyond the quota still
+    /// succeeds, but the response reports it. Default 0, which means no quota.
     families_max_soft: u64 = 0;
-    /// How many generations behind the head a new family of opaque tokens remembers. Default 4,096;
-    /// [`crate::limits::ANCESTORS_MIN`] to [`crate::limits::ANCESTORS_MAX`].
+    /// The number of spent generations that a new family of opaque tokens remembers, so that it can
+    /// detect their reuse. Default 4,096; from [`crate::limits::ANCESTORS_MIN`] to
+    /// [`crate::limits::ANCESTORS_MAX`].
     ancestors_max: u32 = 4_096;
-    /// Whether the grace of new families that set none also lasts until the successor is first
-    /// used. Default off.
+    /// Whether the default grace period is extended until the successor is first used. This applies
+    /// to new families that don't specify their own grace. Default off.
     #[serde(default)]
     grace_until_used: bool = false;
 }
 
-/// A native token as the store sees it: everything except for the secret.
+/// The fields of a presented native refresh token, with a digest in place of its secret.
 ///
-/// The node that received the request verified the mac before it proposed the command. The mac is
-/// not part of the log.
+/// The node that received the request has verified the token's MAC before proposing the command, so
+/// the MAC is not stored in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PresentedToken {
     /// The id of the key that computed the token's MAC.
@@ -437,10 +458,10 @@ pub struct PresentedToken {
     pub digest: SecretDigest,
 }
 
-/// A presented token of either kind.
+/// A refresh token that a client has presented, either native or opaque.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Presented {
-    /// A token with a mac from the cluster.
+    /// A token in Jeton's own format, authenticated by a MAC that the cluster has computed.
     Native(PresentedToken),
     /// A token that an authorization server minted, identified by the digest of its text.
     Opaque(SecretDigest),
@@ -453,14 +474,16 @@ impl From<PresentedToken> for Presented {
     }
 }
 
-/// The successor returned to callers that lose a race to rotate a token, within the grace.
+/// Decides what happens when several callers rotate the same token within its grace period. The
+/// first caller wins the race, and the others are the losers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Losers {
-    /// The losers receive the winner's successor, from its seal.
+    /// The losers receive the same successor as the winner, recovered from the encrypted copy
+    /// (seal) that the winner stored.
     #[default]
     Replay,
-    /// The successors that the losers minted become aliases of the winner's. Only for opaque
-    /// tokens.
+    /// Each loser keeps the successor that it generated, which becomes an alias of the winner's
+    /// successor. This is allowed only for opaque tokens.
     Adopt,
 }
 
@@ -479,7 +502,7 @@ pub struct Binding {
 pub struct Origin {
     /// The device, if known.
     pub device: Option<DeviceId>,
-    /// The address, as text.
+    /// The IP address that the request came from, as text.
     pub ip: Option<Arc<str>>,
 }
 
@@ -491,8 +514,8 @@ pub struct CreateFamily {
     pub family: FamilyId,
     /// Digest of the first token's secret; for an opaque token, of its whole text.
     pub digest: SecretDigest,
-    /// Whether the authorization server mints its tokens; if not, they are native. This never
-    /// changes.
+    /// Whether the family uses opaque tokens, which the authorization server generates, instead of
+    /// native tokens. This can't be changed later.
     pub opaque: bool,
     /// The user who granted the authorization.
     pub subject: SubjectId,
@@ -500,11 +523,12 @@ pub struct CreateFamily {
     pub client: ClientId,
     /// The device that the family is issued to.
     pub device: Option<DeviceId>,
-    /// The keys that its tokens are bound to.
+    /// The DPoP key or client certificate that the family's tokens are bound to.
     pub binding: Binding,
     /// The IP address of the first request.
     pub ip: Option<Arc<str>>,
-    /// For the caller's own use: region, user agent, … Sorted by name, names unique.
+    /// Name-value pairs for the caller's own use, such as a region or a user agent. They must be
+    /// sorted by name, without duplicate names.
     pub attributes: Vec<(Arc<str>, Arc<str>)>,
     /// The caller's data, which the store does not interpret.
     pub payload: Bytes,
@@ -514,28 +538,32 @@ pub struct CreateFamily {
     pub idle: Option<DurationMs>,
     /// Grace window; the tenant's default if `None`.
     pub grace: Option<Grace>,
-    /// The position that the caller read when it checked the user's credentials. If a cutoff since
-    /// then applies to the family, the creation is refused.
+    /// The position that the caller read when it checked the user's credentials. The creation is
+    /// refused if a cutoff after that position would cover the family.
     pub authenticated_at: Option<Position>,
-    /// How many families may be active at once; `None`: no cap.
+    /// A limit on the subject's active families, which this creation enforces. `None` means no
+    /// limit.
     pub cap: Option<FamilyCap>,
     /// The session that the family is bound to. Ending the session ends the family.
     pub session: Option<SessionId>,
-    /// The grant that the family belongs to. Defaults to the code's grant.
+    /// The grant that the family belongs to. Defaults to the grant of the authorization code in
+    /// `code`.
     pub grant: Option<GrantId>,
     /// The family whose token was exchanged for the new family (RFC 8693). Ending the parent ends
     /// the new family.
     pub parent: Option<FamilyId>,
-    /// The code that it is created from. The command consumes it, or creates no family. The code's
-    /// record then names this family, even if [`Consume::family`] names another one.
+    /// The authorization code to consume atomically with the creation. If the code can't be
+    /// consumed, no family is created. The consumed record refers to the new family, regardless of
+    /// [`Consume::family`].
     pub code: Option<Box<Consume>>,
-    /// When another store issued the first token. If a revocation since then applies to the family,
-    /// the creation is refused.
+    /// For an imported token, the time at which the previous store issued it. The creation is
+    /// refused if a revocation after that time would cover the family.
     pub issued_at: Option<UnixMs>,
 }
 
 impl CreateFamily {
-    /// A family of native tokens with no optional fields and the tenant's defaults.
+    /// Returns a command that creates a family of native tokens with the tenant's defaults. All
+    /// optional fields are unset.
     #[must_use]
     pub fn new(
         family: FamilyId,
@@ -580,7 +608,8 @@ pub struct FamilyCap {
     pub policy: CapPolicy,
 }
 
-/// Which families a cap counts, even if they were created without a cap.
+/// Selects the families that count towards a cap. Families that were created without a cap count,
+/// too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CapScope {
     /// All families of the new family's subject.
@@ -608,11 +637,12 @@ pub struct Rotate {
     /// The successor, sealed by the caller under a key derived from the presented token. If it is
     /// empty, no other caller can receive this successor.
     pub seal: Bytes,
-    /// What the caller receives if another caller has already rotated the token.
+    /// Decides which successor this caller receives if another caller has already rotated the
+    /// token.
     pub losers: Losers,
     /// The client that presented the token.
     pub client: ClientId,
-    /// The keys that the client proved to hold.
+    /// The DPoP key or certificate whose possession the client has proved.
     pub binding: Binding,
     /// Where the request came from.
     pub origin: Origin,
@@ -621,7 +651,7 @@ pub struct Rotate {
 /// See [`Operation::Touch`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Touch {
-    /// The presented token. Only the head can be confirmed.
+    /// The presented token. Only the family's current token can be confirmed.
     pub token: Presented,
 }
 
@@ -630,7 +660,8 @@ pub struct Touch {
 pub struct UpdateFamily {
     /// The family to change.
     pub family: FamilyId,
-    /// The version that the caller read.
+    /// The family's version as the caller last read it. The update is refused if the version has
+    /// changed.
     pub version: u64,
     /// New attributes, which replace all old ones.
     pub attributes: Option<Vec<(Arc<str>, Arc<str>)>>,
@@ -645,14 +676,15 @@ pub struct UpdateFamily {
 pub struct RevokeFamily {
     /// The family to revoke.
     pub family: FamilyId,
-    /// Reported to callers that the revocation affects; free text.
+    /// A free-text reason, which is reported to callers that the revocation affects.
     pub reason: Option<Arc<str>>,
 }
 
 /// See [`Operation::RevokeToken`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RevokeToken {
-    /// The presented token. Any authenticated ancestor revokes the family just like the head.
+    /// The presented token. An authentic spent token revokes the family, just as the current token
+    /// does.
     pub token: Presented,
     /// The calling client. Another client's token is refused (RFC 7009 §2.1).
     pub client: ClientId,
@@ -676,14 +708,15 @@ pub struct RevokeAccessToken {
 pub struct RequireReauthentication {
     /// The user who must authenticate again.
     pub subject: SubjectId,
-    /// Reported to callers that the revocation affects; free text.
+    /// A free-text reason, which is reported to callers that the revocation affects.
     pub reason: Option<Arc<str>>,
 }
 
 /// See [`Operation::SetClockBack`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetClockBack {
-    /// The time to set the clock to. It can't be earlier than the time without the jump.
+    /// The time to set the cluster's clock to. It must not be earlier than the time that the clock
+    /// would show if it had not jumped.
     pub to: UnixMs,
 }
 

@@ -11,8 +11,8 @@ use super::row_file::{BASE_FRAME_BYTES, FrameLocation};
 /// A frame with at most this many rows is never split, however large the rows are.
 const UNSPLIT_ROWS_MAX: u64 = 64;
 
-/// Returns whether a row should be cached in the table only while it is in use. This includes
-/// pinned rows, which are served from elsewhere.
+/// Returns whether the row with this key is cold, which means that the in-memory table caches it
+/// only while it is in use. Pinned rows count as cold, because reads get them from a separate map.
 pub(super) fn is_cold(key: &[u8]) -> bool {
     key.first().is_none_or(|kind| *kind < PINNED_END || COLD_KINDS.contains(kind))
 }
@@ -22,16 +22,19 @@ pub(super) fn is_cold(key: &[u8]) -> bool {
 pub(super) struct FrameSummary {
     pub(super) location: FrameLocation,
     pub(super) rows: u64,
-    /// Wrapping sum of its rows' digests.
+    /// The wrapping sum of the digests of the frame's rows.
     pub(super) digest: u128,
-    /// Filter for the keys that the frame may contain.
+    /// A probabilistic filter of the frame's keys. It lets most reads of absent keys skip the disk.
     pub(super) keys: Filter,
 }
 
 impl FrameSummary {
-    /// Returns whether the frame's size allows copying it unchanged into the next base. Frames
-    /// written by other releases, or that lost many rows, may not qualify. A frame of a few large
-    /// rows does, because rewriting it would yield the same size.
+    /// Returns whether the frame is close enough to the target size to be copied unchanged into the
+    /// next base file.
+    ///
+    /// A frame may be too large or too small if another release wrote it, or if many of its rows
+    /// were removed. An oversized frame with only a few rows is accepted, because rewriting it
+    /// would produce the same size.
     pub(super) fn is_well_sized(&self) -> bool {
         let is_small_enough =
             self.location.raw <= BASE_FRAME_BYTES * 4 || self.rows <= UNSPLIT_ROWS_MAX;
@@ -61,7 +64,8 @@ impl FrameSummaryBuilder {
         digest
     }
 
-    /// Returns the first key and the summary, if there were rows, and begins the next frame.
+    /// Returns the frame's first key and its summary, and resets the builder for the next frame.
+    /// Returns `None` if no rows were added.
     pub(super) fn finish(&mut self, location: FrameLocation) -> Option<(Box<[u8]>, FrameSummary)> {
         let rows = self.hashes.len() as u64;
         let keys = Filter::from_hashes(&self.hashes);
@@ -71,16 +75,19 @@ impl FrameSummaryBuilder {
     }
 }
 
-/// Whether the table in memory has all rows in the span of a frame.
+/// Whether the in-memory table holds all rows in the key range of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Presence {
-    /// The table still holds whichever rows were loaded under the previous base.
+    /// The frame has been neither loaded nor evicted yet. The table still holds any rows in its key
+    /// range that were loaded from the previous base file.
     New,
+    /// The table holds all of the frame's rows.
     Loaded,
+    /// The frame was evicted, so the table may lack some of its rows.
     Unloaded,
 }
 
-/// A frame of the base that is in use.
+/// A frame of the current base file, together with its cache status.
 pub(super) struct Frame {
     pub(super) summary: FrameSummary,
     /// A [`Presence`]. Relaxed ordering suffices, because the table's lock orders all changes.

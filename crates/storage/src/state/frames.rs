@@ -19,14 +19,15 @@ use super::row_file::{Reader, check_frame, read_frame, rows_in_frame};
 use super::sorted::Span;
 use crate::disk::{Disk, DiskFile};
 
-/// The rows of one base file; empty before there is a base.
+/// Provides access to the frames of one base file. It has no frames if no base file exists yet.
 #[derive(Default)]
 pub(super) struct Frames {
     file: Option<(Arc<dyn DiskFile>, BaseInfo)>,
     frames: Directory<Frame>,
     raw_bytes: usize,
-    /// The verification cursor: the first frame not verified since startup, or a frame that a read
-    /// found corrupt.
+    /// The frame at which background verification continues. It is either the first frame that has
+    /// not been verified since startup, or a frame whose read has failed. `None` if nothing is left
+    /// to verify.
     unchecked: Mutex<Option<Slot>>,
     index_file: OnceLock<(Arc<dyn Disk>, PathBuf)>,
     is_index_invalidated: AtomicBool,
@@ -53,14 +54,15 @@ impl Frames {
         Ok(Self::new(Arc::clone(reader.file()), BaseInfo::from_reader(reader), frames))
     }
 
-    /// Reads a whole base, passes each row's key and digest to `each`, and checks the end of the
-    /// file and the sum of the digests.
+    /// Reads a whole base file, and passes each row's key and digest to `visitor`. Fails if the
+    /// file is corrupt, or if the sum of the digests differs from the sum in the file's marker.
     pub(super) fn read(
         mut reader: Reader,
         mut each: impl FnMut(&[u8], u128),
     ) -> Result<Self, StateError> {
         let mut frames = Directory::default();
         let mut rows = FrameSummaryBuilder::default();
+
         while reader
             .visit_rows(|_, key, value| each(key, rows.add(key, value.unwrap_or(&[]))))?
             .is_some()
@@ -69,6 +71,7 @@ impl Frames {
                 frames.insert(first_key, Frame::new(summary));
             }
         }
+
         Self::from_reader(&reader, frames)
     }
 
@@ -107,21 +110,27 @@ impl Frames {
     pub(super) fn check_next(&self, mut bytes: usize) -> Result<(), RowsError> {
         let Some(first) = *self.unchecked.lock() else { return Ok(()) };
         let mut rest = self.frames.iter_from(self.frames.lower_bound(first));
+
         while bytes > 0
             && let Some(slot) = rest.next()
         {
             bytes = bytes.saturating_sub(self.stored(&self.frames[slot])?.len());
         }
+
         *self.unchecked.lock() = rest.next();
         Ok(())
     }
 
+    /// Returns whether an index file may be written: there is none yet, and the index has not been
+    /// invalidated.
     pub(super) fn can_write_index(&self) -> bool {
         self.index_file.get().is_none() && !self.is_index_invalidated.load(Ordering::SeqCst)
     }
 
     pub(super) fn set_index_file(&self, disk: Arc<dyn Disk>, path: PathBuf) {
         self.index_file.get_or_init(|| (disk, path));
+
+        // The index may have been invalidated while its file was being written.
         if self.is_index_invalidated.load(Ordering::SeqCst) {
             self.invalidate_index();
         }
@@ -151,8 +160,8 @@ impl Frames {
         self.fetch(frame, |stored| check_frame(&stored).map(|()| stored))
     }
 
-    /// Reads and decompresses a frame's rows. After a failure, [`Frames::check_next`] rechecks the
-    /// frame.
+    /// Reads and decompresses a frame's rows. If that fails, the frame is queued for
+    /// [`Frames::check_next`], unless a verification is already pending.
     pub(super) fn payload(&self, slot: Slot) -> Result<Bytes, RowsError> {
         self.fetch(&self.frames[slot], |stored| rows_in_frame(&stored)).inspect_err(|_| {
             self.unchecked.lock().get_or_insert(slot);
@@ -167,7 +176,7 @@ impl Frames {
         )
     }
 
-    /// Whether all frames with keys of this span are loaded.
+    /// Returns whether all frames that overlap the key range `from..end` are loaded.
     pub(super) fn is_loaded(&self, (from, end): Span<'_>) -> bool {
         let is_inside = |slot: &Slot| end.is_none_or(|end| self.span(*slot).0 < end);
         self.frames.iter_from(from).take_while(is_inside).all(|slot| self.frames[slot].is_loaded())

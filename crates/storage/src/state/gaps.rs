@@ -1,17 +1,18 @@
-//! Ranges of keys that contain no row.
+//! Remembers key ranges that contain no rows (gaps), so that scans can skip them.
 //!
-//! The sweep of expired rows always scans from the same key and removes what it finds. Between two
-//! bases it would pass over all earlier removals again and again. So a scan that passed many
-//! removals records the gap, and a write into a gap shortens it.
+//! The sweep of expired rows always scans from the same key, and removes the rows that it finds.
+//! Each removal leaves a tombstone until the next base file is written, so every sweep would have
+//! to step over the tombstones of all earlier sweeps. To avoid that, a scan that steps over many
+//! tombstones records their range as a gap. A write into a gap shortens the gap.
 
 use bytes::Bytes;
 
 /// Maximum number of recorded gaps. A new gap evicts the oldest.
 const GAPS_MAX: usize = 8;
-/// A gap is recorded only if a scan passed at least this many removals.
+/// A gap is recorded only if a scan stepped over at least this many tombstones.
 const SKIPPED_MIN: usize = 32;
 
-/// No row has a key with `from <= key < to`.
+/// A key range, `from <= key < to`, that is known to contain no rows.
 #[derive(Debug)]
 struct Gap {
     from: Bytes,
@@ -34,24 +35,29 @@ impl Gaps {
         }
     }
 
-    /// Records that a scan passed `skipped` removals and found no row with `from <= key < to`.
+    /// Records that the range `from <= key < to` contains no rows. `skipped` is the number of
+    /// tombstones that the scan stepped over; a range with few tombstones is not worth recording.
     pub(super) fn record_gap(&mut self, from: &[u8], to: &[u8], skipped: usize) {
         if skipped < SKIPPED_MIN || from >= to {
             return;
         }
+
+        // Extend an existing gap if the new range starts inside it or at its end.
         if let Some(gap) = self.gaps.iter_mut().find(|gap| gap.from <= from && from <= gap.to) {
             if gap.to < to {
                 gap.to = Bytes::copy_from_slice(to);
             }
             return;
         }
+
         if self.gaps.len() == GAPS_MAX {
             self.gaps.remove(0);
         }
         self.gaps.push(Gap { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) });
     }
 
-    /// Records that a row was written to `key`.
+    /// Records that a row was written to `key`. A gap that contains the key is shortened to end
+    /// there.
     pub(super) fn record_write(&mut self, key: &[u8]) {
         self.gaps.retain_mut(|gap| {
             if gap.from <= key && key < gap.to {
@@ -70,14 +76,19 @@ mod tests {
     fn a_gap_is_skipped_until_it_is_written_into() {
         let mut gaps = Gaps::default();
         gaps.record_gap(b"b", b"m", SKIPPED_MIN);
+
         assert_eq!(gaps.skip(b"b", b"z"), "m");
         assert_eq!(gaps.skip(b"c", b"z"), "m");
         assert_eq!(gaps.skip(b"c", b"d"), "d");
         assert_eq!(gaps.skip(b"a", b"z"), "a");
         assert_eq!(gaps.skip(b"m", b"z"), "m");
+
+        // A write into the gap shortens it.
         gaps.record_write(b"f");
         assert_eq!(gaps.skip(b"b", b"z"), "f");
         assert_eq!(gaps.skip(b"g", b"z"), "g");
+
+        // A write to the gap's first key removes the gap.
         gaps.record_write(b"b");
         assert_eq!(gaps.skip(b"b", b"z"), "b");
     }

@@ -1,15 +1,17 @@
-//! Imports rows of releases up to format 2, which stored them in sled, in a directory `rows-…`
-//! beside the base. The first start writes the rows to a base file.
+//! Imports the rows of early releases (up to format 2). Those releases stored their rows in a sled
+//! database, in a directory `rows-…` beside the base file. At its first start, a newer release
+//! converts these legacy rows to a base file.
 //!
 //! | after the step | a crash leaves | the next start |
 //! |---|---|---|
 //! | write `base-i.tmp`, compare the digest, sync | an unfinished file | removes it, begins again |
-//! | rename to `base-i`, sync the directory | both | finds the complete base and continues |
+//! | rename to `base-i`, sync the directory | base and legacy rows | keeps the base, continues |
 //! | remove `ready` from `rows-…`, sync | rows that are ignored | removes them |
-//! | remove `rows-…` | some of it | removes it |
+//! | remove `rows-…` | part of the directory | removes the rest |
 //!
-//! A node can also go back to such a release, if that release can read the marker. It then finds a
-//! base, and perhaps redo files, but no rows, and creates its own rows from them.
+//! A node can also be downgraded to an early release, provided that the release can decode the
+//! marker. The early release then finds no sled database, and rebuilds one from the base file and
+//! any redo files.
 
 use std::path::{Path, PathBuf};
 
@@ -24,10 +26,10 @@ use super::redo::{self, RedoFiles, UnreadableRedo};
 use super::row_file::disk_error;
 use crate::disk::Disk;
 
-/// Rows read at a time.
+/// The number of legacy rows that the import reads at a time.
 const PAGE_ROWS: usize = 512;
 
-/// The rows of an earlier release.
+/// Read access to the rows that an early release stored in sled.
 pub(super) trait LegacyRows {
     /// Returns the stored marker, if any.
     fn marker(&self) -> Result<Option<Bytes>, RowsError>;
@@ -36,7 +38,7 @@ pub(super) trait LegacyRows {
     fn page(&self, from: &[u8], rows_max: usize) -> Result<Vec<(Bytes, Bytes)>, RowsError>;
 }
 
-/// Opens the rows in a directory.
+/// A function that opens the legacy rows in the given directory.
 pub(super) type OpenLegacyRows<'o> = &'o dyn Fn(&Path) -> Result<Box<dyn LegacyRows>, RowsError>;
 
 fn rows_dir(dir: &Path, generation: u64) -> PathBuf {
@@ -52,12 +54,15 @@ pub(super) fn run(
 ) -> Result<(), StateError> {
     let found = files::find(disk, dir)?;
     let exists = |path: PathBuf| disk.exists(&path).map_err(disk_error("look for", &path));
+
+    // Find the newest directory that has a `ready` file, which marks it as complete.
     let mut ready = None;
     for generation in &found.generations {
         if exists(rows_dir(dir, *generation).join("ready"))? {
             ready = Some(*generation);
         }
     }
+
     if let Some(generation) = ready {
         let rows = rows_dir(dir, generation);
         if exists(rows.join("suspect"))? {
@@ -71,6 +76,9 @@ pub(super) fn run(
             }
         }
     }
+
+    // Remove all legacy directories. The `ready` file goes first, so that a crash can't leave a
+    // partly removed directory that looks complete.
     for generation in found.generations {
         let rows = rows_dir(dir, generation);
         let ready_file = rows.join("ready");
@@ -80,9 +88,12 @@ pub(super) fn run(
         }
         disk.remove_dir_all(&rows).map_err(disk_error("remove", &rows))?;
     }
+
     Ok(())
 }
 
+/// Writes the rows in `legacy_dir` to a base file, unless an existing base file makes that
+/// unnecessary.
 fn import_rows(
     disk: &dyn Disk,
     dir: &Path,
@@ -95,7 +106,9 @@ fn import_rows(
     let stored = legacy.marker()?.as_deref().map(Marker::decode).transpose()?;
     let mut index = stored.as_ref().map(|marker| marker.index);
     let newest = found.bases.last().copied();
-    // A checkpoint may have been interrupted, so the rows may contain any part of it.
+
+    // If the early release crashed during a checkpoint, sled may contain any part of that
+    // checkpoint. Find the checkpoint's redo file, so that it can be applied on top of the rows.
     let mut interrupted = None;
     let mut marker = stored;
     for redo in found.redos.iter().rev() {
@@ -105,6 +118,7 @@ fn import_rows(
             Err(error) if describe_damage(&error).is_some() => continue,
             Err(error) => return Err(error),
         };
+
         match redo::read(disk, dir, &[*redo]) {
             Ok(_) => {
                 interrupted = Some(*redo);
@@ -119,33 +133,44 @@ fn import_rows(
             }
         }
     }
+
+    // Only an empty database may lack a marker.
     let Some(marker) = marker else {
         if legacy.page(b"", 1)?.is_empty() {
             return Ok(());
         }
         return Err(RowsError::Damaged("there are rows, but no record of their index").into());
     };
+
+    // The legacy rows are obsolete if a base file is ahead of them.
     if newest > index {
         let base = newest.unwrap_or(0);
         let rows = index;
         findings.push(Finding::BaseAhead { base, rows });
         return Ok(());
     }
+
+    // The base file may exist already, for example from an import that crashed later on.
     let path = base_path(dir, marker.index);
     if newest == index && BaseReader::verify(disk, &path).is_ok() {
         return Ok(());
     }
+
     let mut from = Vec::new();
     let mut page = || {
         let page = legacy.page(&from, PAGE_ROWS)?;
         if let Some((last, _)) = page.last() {
+            // Appending a zero byte gives the smallest key after `last`.
             from = [last, [0].as_slice()].concat();
         }
         Ok(page)
     };
+
     let changes = RedoFiles::open(disk, dir, interrupted.as_slice())?;
     base::write_pages(disk, dir, &marker, &mut page, changes)?;
-    // The redo files lead to the new base's index, and none continues from an earlier one.
+
+    // Remove the redo files. The new base file already has their changes up to its index, and they
+    // don't form a chain from an older base file.
     for redo in &found.redos {
         remove(disk, &files::redo_path(dir, *redo))?;
     }
@@ -168,7 +193,7 @@ mod tests {
     const DIR: &str = "/state";
     type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    /// Rows as sled returned them.
+    /// A fake of the sled database of an early release.
     #[derive(Clone)]
     struct TestRows {
         rows: Rows,
@@ -186,7 +211,8 @@ mod tests {
         }
     }
 
-    /// The rows at an index. Each index changes the first row and adds 200.
+    /// Returns the expected rows at a log index. Each log entry changes the first row, and adds 200
+    /// rows.
     fn rows(index: u64) -> Rows {
         let row = |number: u64| {
             let mut key = vec![if number.is_multiple_of(3) { 0x10 } else { 0x50 }];
@@ -207,6 +233,8 @@ mod tests {
         let disk = MemDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (state, _) = State::open(shared, Path::new(DIR), StateOptions::default()).unwrap();
+
+        // Let the current code write the base file and the redo file.
         let mut at = 0;
         for (index, is_base) in
             base.map(|at| (at, true)).into_iter().chain(redo.map(|at| (at, false)))
@@ -216,10 +244,13 @@ mod tests {
                 rows(index).into_iter().for_each(|(key, value)| changes.put(key, value));
                 changes.commit(marker(index));
             };
+
+            // An extra checkpoint makes the wanted redo file cover only one log entry.
             if !is_base && at + 1 < index {
                 apply(index - 1);
                 state.checkpoint(&|_| Ok(())).unwrap();
             }
+
             apply(index);
             state.checkpoint(&|_| Ok(())).unwrap();
             if is_base {
@@ -228,6 +259,8 @@ mod tests {
             at = index;
         }
         drop(state);
+
+        // Remove every file except the requested base file and redo file.
         let dir = Path::new(DIR);
         for name in disk.list(dir).unwrap() {
             let retained =
@@ -236,6 +269,8 @@ mod tests {
                 disk.remove(&dir.join(name)).unwrap();
             }
         }
+
+        // Create the legacy directory. Its files stay empty, because `TestRows` supplies the rows.
         let generation = rows_dir(dir, 1);
         disk.create_dir_all(&generation).unwrap();
         for name in ["ready", "db"] {
@@ -257,6 +292,7 @@ mod tests {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (state, report) = State::open(shared, Path::new(DIR), StateOptions::default()).unwrap();
         assert_eq!((report.applied, report.findings), (Some(marker(index)), vec![]));
+
         let found = state.view().scan(&[0], &[0xff], usize::MAX).unwrap();
         let found: Rows = found.into_iter().map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
         assert!(found == rows(index));
@@ -265,7 +301,9 @@ mod tests {
 
     #[test]
     fn import_survives_power_failure_at_every_step() {
-        // Finished checkpoints, and one whose redo file was only partly copied to the rows.
+        // Each case has the index of the base file, the index of the redo file, the legacy rows,
+        // and the index in their marker. In the last case, a crash interrupted checkpoint 3 when
+        // only half of its rows had been copied to sled.
         let half: Rows = rows(3).into_iter().filter(|(key, _)| key[8] % 2 == 0).collect();
         let copied: Rows = rows(2).into_iter().chain(half).collect();
         let cases = [
@@ -274,16 +312,19 @@ mod tests {
             (Some(3), None, rows(3), 3),
             (Some(1), Some(3), copied, 2),
         ];
+
         let mut cuts = 0;
         for (base, redo, rows, at) in cases {
             let legacy = TestRows { rows, marker: Some(marker(at)) };
+            // Fail the power after 0, 1, 2, … disk calls, until the import finishes first.
             for calls in 0.. {
                 let disk = legacy_disk(base, redo);
                 disk.stop_after(calls);
                 let opened = open(&disk, &legacy);
                 disk.crash(Loss::Some(calls));
+
                 let reopened = open(&disk, &legacy).unwrap();
-                assert_eq!(reopened.applied, Some(marker(3)), "{base:?}, {redo:?}: cut at {calls}");
+                assert_eq!(reopened.applied, Some(marker(3)), "{base:?}, {redo:?}: call {calls}");
                 check(&disk, 3);
                 cuts += 1;
                 if opened.is_ok() {
@@ -291,6 +332,7 @@ mod tests {
                 }
             }
         }
+
         assert!(cuts > 40, "{cuts}");
     }
 
@@ -300,6 +342,7 @@ mod tests {
         incomplete.remove(&rows(1).into_keys().next().unwrap());
         let legacy = TestRows { rows: incomplete, marker: Some(marker(3)) };
         let disk = legacy_disk(Some(2), None);
+
         let report = open(&disk, &legacy).unwrap();
         assert!(matches!(report.findings[..], [Finding::RowsDamaged { .. }]), "{report:?}");
         assert!(report.rebuilt);

@@ -1,8 +1,8 @@
 //! Installs a snapshot: a base received from another node replaces the local state.
 //!
-//! [`State::receive`] does in advance all work that depends on the size of the base, because a node
-//! can't do anything else while it installs. The file was received in the state's own directory, so
-//! installing only renames it and needs no disk space.
+//! A node can't do anything else during an install. Therefore [`State::receive`] does all work that
+//! grows with the size of the base file beforehand. The file was downloaded into the state's own
+//! directory, so the install only renames it, and needs no extra disk space.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -31,12 +31,13 @@ impl ReceivedBase {
 }
 
 impl State {
-    /// Reads a received base completely. This does not change the state, and its users can
-    /// continue. The file must not change until it is installed.
+    /// Reads and verifies a base file that was received from another node. The state does not
+    /// change, so reads and writes can continue meanwhile. The file must not change until it is
+    /// installed.
     ///
     /// # Errors
-    /// [`StateError::NotNewer`] if the state is not behind it; [`StateError::Damaged`] or
-    /// [`StateError::Digest`] if the file was altered; and errors of the disk.
+    /// [`StateError::NotNewer`] if the file is not ahead of the current state;
+    /// [`StateError::Damaged`] or [`StateError::Digest`] if the file is corrupt; and I/O errors.
     pub fn receive(&self, file: &Path) -> Result<ReceivedBase, StateError> {
         let disk = self.inner.location.disk.as_ref();
         self.refuse_older(base::info(disk, file)?.marker.index)?;
@@ -47,8 +48,8 @@ impl State {
     /// Replaces the whole state by a received base, durably.
     ///
     /// # Errors
-    /// [`StateError::NotNewer`] if the state has reached that index meanwhile. Any other error
-    /// stops the store.
+    /// [`StateError::NotNewer`] if the state has meanwhile reached the log index of the received
+    /// base. Any other error stops the store.
     ///
     /// # Panics
     /// If an entry is being applied at the same time.
@@ -65,8 +66,9 @@ impl State {
     /// error about the file leaves the state unchanged.
     ///
     /// # Errors
-    /// [`StateError::NotNewer`] if the state is not behind it; [`StateError::Damaged`] or
-    /// [`StateError::Digest`] if the file was altered. Any other error stops the store.
+    /// [`StateError::NotNewer`] if the file is not ahead of the current state;
+    /// [`StateError::Damaged`] or [`StateError::Digest`] if the file is corrupt. Any other error
+    /// stops the store.
     ///
     /// # Panics
     /// If an entry is being applied at the same time.
@@ -79,23 +81,27 @@ impl State {
         file: &Path,
         load: impl FnOnce() -> Result<LoadedBase, StateError>,
     ) -> Result<Marker, StateError> {
-        // Stops a running base build.
+        // The `installing` flag makes a running build of a base file stop and release its lock.
         self.inner.installing.store(true, Ordering::Release);
         let _building = self.inner.building.lock();
         self.inner.installing.store(false, Ordering::Release);
+
         let mut durable = self.inner.durable.lock();
         self.inner.gate.check()?;
         let loaded = load()?;
         self.refuse_older(loaded.marker.as_ref().map_or(0, |marker| marker.index))?;
+
         let marker = self.switch(file, loaded).map_err(|error| self.stop_on_error(error))?;
         *durable = Some(marker.clone());
         self.inner.checkpointed.store(marker.index, Ordering::Release);
+
         if let Err(error) = self.clean_up_below(marker.index) {
             tracing::warn!(%error, "replaced files could not be removed yet");
         }
         Ok(marker)
     }
 
+    /// Fails with [`StateError::NotNewer`] unless the log index `base` is ahead of the state.
     fn refuse_older(&self, base: u64) -> Result<(), StateError> {
         match self.marker() {
             Some(marker) if base <= marker.index => {
@@ -105,44 +111,51 @@ impl State {
         }
     }
 
-    /// Makes the received base the state. Once the file has its new name, the next start uses it.
+    /// Replaces the state with the received base file. The rename is the commit point: after it, a
+    /// restart uses the received file.
     fn switch(&self, file: &Path, mut loaded: LoadedBase) -> Result<Marker, StateError> {
         let place = &self.inner.location;
         let disk = place.disk.as_ref();
         let marker = loaded.marker.clone().unwrap_or_else(|| unreachable!("a base has a marker"));
         let path = base_path(&place.dir, marker.index);
-        // The receiver may not have synced the file.
+
+        // The code that downloaded the file may not have fsynced it.
         let received = disk.open(file).map_err(disk_error("open", file))?;
         received.sync().map_err(disk_error("sync", file))?;
         publish(disk, file, &path)?;
         let opened = disk.open(&path).map_err(disk_error("open", &path))?;
         loaded.base = loaded.base.with_file(opened, path);
 
-        assert!(!self.inner.writing.load(Ordering::Acquire), "no entry is applied meanwhile");
+        assert!(!self.inner.writing.load(Ordering::Acquire), "a write ran during the install");
         self.discard_sled()?;
         let layers =
             Layers::new(loaded, ReplayedChanges::default(), self.inner.options.memory_bytes);
         let old = std::mem::replace(&mut *self.inner.layers.write(), layers);
+
         self.inner.base_is_only_copy.store(true, Ordering::Release);
         self.inner.has_outdated_encryption.store(false, Ordering::Release);
         self.inner.fallback_bytes.store(0, Ordering::Release);
         self.inner.redo_bytes.store(0, Ordering::Release);
+
         drop(old);
         self.update_accounting();
         Ok(marker)
     }
 
-    /// Removes the replaced files at once instead of gradually, because Raft waits for the install.
+    /// Removes the files that the base file installed at `index` has made obsolete. They are freed
+    /// at once instead of gradually, because Raft is waiting for the install to finish.
     fn clean_up_below(&self, index: u64) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = &self.inner.location.dir;
         let StateFiles { redos, bases, indexes, incoming, .. } = find(disk, dir)?;
+
         let indexes = indexes.into_iter().map(|older| index_path(dir, older));
         let redos = redos.into_iter().map(|redo| redo_path(dir, redo));
         let incoming = incoming.into_iter().filter(|older| *older <= index);
         let incoming = incoming.map(|older| incoming_path(dir, older));
         let bases = bases.into_iter().filter(|older| *older < index);
         let bases = bases.map(|older| base_path(dir, older));
+
         indexes.chain(redos).chain(incoming).chain(bases).try_for_each(|path| remove(disk, &path))
     }
 }

@@ -1,8 +1,9 @@
 //! The layers that a log entry updates atomically: the rows, the overlay for the next checkpoint,
 //! and the pinned rows.
 //!
-//! Pinned rows are written like all others, because checkpoints and bases need them. But they are
-//! read from a map of their own, which always has all of them.
+//! Pinned rows are the rows that always stay in memory, such as tenants. They are written to the
+//! table and the overlay like all other rows, because checkpoints and base files need them. But
+//! reads get them from a separate map, from which nothing is evicted.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -25,7 +26,7 @@ use super::sled_engine::Database;
 use super::tally::{ChangeSize, Tally};
 use super::touched::TouchedKeyCollector;
 
-/// The writes of one entry; `None` is a removal.
+/// The writes of one log entry, by key. A value of `None` removes the row.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 /// An overlay that accepts no more writes, while a checkpoint writes it to a redo file.
@@ -35,10 +36,11 @@ pub(super) struct FrozenOverlay {
     pub(super) marker: Marker,
 }
 
-/// All layers, under one lock.
+/// The in-memory parts of the state. One lock protects all of them, so readers see each log entry
+/// atomically.
 pub(super) struct Layers {
     rows: Arc<Rows>,
-    /// A database that has all writes up to `checkpointed`.
+    /// The database of the sled engine, if it serves reads. It has all writes up to `checkpointed`.
     sled: Option<Arc<Database>>,
     /// Recent writes that are in the log, but not in any redo file yet.
     active: Overlay,
@@ -48,6 +50,7 @@ pub(super) struct Layers {
     tally: Tally,
     pinned: BTreeMap<Bytes, Bytes>,
     pinned_bytes: usize,
+    /// Writes to the expiry index minus removals from it, since these layers were created.
     expiry_growth: i64,
     /// Marker of the last merged entry; `None` before the first.
     marker: Option<Marker>,
@@ -55,12 +58,12 @@ pub(super) struct Layers {
     touched: Mutex<TouchedKeyCollector>,
 }
 
-/// Whether the row with this key is pinned, that is, always in memory.
+/// Returns whether the row with this key is pinned, which means that it always stays in memory.
 pub(super) fn is_pinned(key: &[u8]) -> bool {
     key.first().is_none_or(|kind| *kind < PINNED_END)
 }
 
-/// Approximate memory of a pinned row.
+/// Estimates the memory usage of a pinned row, including 200 bytes of overhead.
 fn pinned_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + 200
 }
@@ -69,8 +72,11 @@ impl Layers {
     pub(super) fn new(loaded: LoadedBase, redone: ReplayedChanges, memory_bytes: usize) -> Self {
         let LoadedBase { base, pinned, marker, .. } = loaded;
         let ReplayedChanges { table, mut tally } = redone;
+
+        // The replayed changes come from redo files, so they count as already checkpointed.
         tally.record_freeze(REPLAYED_WRITE);
         tally.record_checkpoint();
+
         Self {
             rows: Arc::new(Rows::new(base, table, memory_bytes)),
             sled: None,
@@ -99,7 +105,7 @@ impl Layers {
         &self.rows
     }
 
-    /// The sled database, if it serves the reads.
+    /// Returns the sled database if it serves reads and has not failed.
     pub(super) fn sled(&self) -> Option<&Database> {
         self.sled.as_deref().filter(|database| database.check().is_ok())
     }
@@ -116,7 +122,7 @@ impl Layers {
         self.checkpointed
     }
 
-    /// The changes from the base to the last checkpoint.
+    /// Returns the size of the changes between the base file and the last checkpoint.
     pub(super) fn changes(&self) -> ChangeSize {
         self.tally.checkpointed()
     }
@@ -148,7 +154,7 @@ impl Layers {
         self.active.writes()
     }
 
-    /// Merges the writes of an entry. From here on, readers see them.
+    /// Applies the writes of a log entry to all layers, which makes them visible to readers.
     pub(super) fn merge(&mut self, writes: Writes, marker: Marker) {
         let mut table = self.rows.table();
         for (key, value) in &writes {
@@ -158,6 +164,7 @@ impl Layers {
             self.active.push((key, value), replaced.map(|old| old.number));
             self.tally.add(key, value, replaced);
             self.touched.get_mut().add(key, value);
+
             if key.first() == Some(&EXPIRY_KIND) {
                 self.expiry_growth += if value.is_some() { 1 } else { -1 };
             }
@@ -165,6 +172,8 @@ impl Layers {
                 self.gaps.get_mut().record_write(key);
             }
         }
+
+        // Update the map of pinned rows. Their keys sort before all other keys.
         for (key, value) in writes.into_iter().take_while(|(key, _)| is_pinned(key)) {
             let old = self.pinned.remove(&key[..]);
             self.pinned_bytes -= old.map_or(0, |old| pinned_bytes(&key, &old));
@@ -173,6 +182,7 @@ impl Layers {
                 self.pinned.insert(key.into(), value);
             }
         }
+
         self.marker = Some(marker);
     }
 
@@ -181,6 +191,7 @@ impl Layers {
     pub(super) fn freeze(&mut self) -> Option<Arc<FrozenOverlay>> {
         assert!(self.frozen.is_none(), "one overlay is frozen at a time");
         let marker = self.marker.clone()?;
+
         let overlay = self.active.freeze();
         self.tally.record_freeze(overlay.last());
         self.frozen = Some(Arc::new(FrozenOverlay { overlay, marker }));
@@ -191,12 +202,13 @@ impl Layers {
         self.frozen.as_ref()
     }
 
-    /// Removes the frozen overlay after it was written to a redo file. The caller frees its
-    /// remaining memory outside the lock.
+    /// Releases the frozen overlay after a checkpoint has written it to a redo file, and recycles
+    /// its buffers. The caller drops `written` outside the lock, which frees the remaining memory.
     pub(super) fn release_frozen(&mut self, written: &mut Arc<FrozenOverlay>) {
         self.frozen = None;
         self.checkpointed = written.overlay.last();
         self.tally.record_checkpoint();
+
         if let Some(written) = Arc::get_mut(written) {
             self.active.reuse(&mut written.overlay);
         }
@@ -225,6 +237,7 @@ impl Layers {
         if from >= to || rows_max == 0 {
             return Ok(Vec::new());
         }
+
         let uncommitted =
             uncommitted.map(|uncommitted| uncommitted.range::<[u8], _>(key_range(from, to)));
         let mut uncommitted = uncommitted.into_iter().flatten().peekable();
@@ -232,11 +245,15 @@ impl Layers {
         let copy = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
             value.clone().map(|value| (Bytes::copy_from_slice(key), value))
         };
+
         self.visit(from, to, mode, |key, value| {
+            // First add the uncommitted rows that sort before this committed row.
             let earlier = std::iter::from_fn(|| {
                 uncommitted.next_if(|(pending_key, _)| pending_key[..] < key[..])
             });
             found.extend(earlier.filter_map(copy).take(rows_max - found.len()));
+
+            // Then add the committed row, unless an uncommitted write replaces or removes it.
             if found.len() < rows_max {
                 found.extend(
                     uncommitted
@@ -244,8 +261,11 @@ impl Layers {
                         .map_or(Some((key, value)), copy),
                 );
             }
+
             if found.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
+
+        // Add the uncommitted rows that sort after the last committed row.
         found.extend(uncommitted.filter_map(copy).take(rows_max - found.len()));
         Ok(found)
     }
@@ -258,6 +278,7 @@ impl Layers {
         mode: ReadMode,
         mut visitor: impl FnMut(Bytes, Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowsError> {
+        // Pinned rows sort first, and come from their own map.
         let mut pinned = self.pinned.range::<[u8], _>(key_range(from, to));
         let from = from.max(&[PINNED_END]);
         if pinned.try_for_each(|(key, value)| visitor(key.clone(), value.clone())).is_break()
@@ -265,8 +286,11 @@ impl Layers {
         {
             return Ok(());
         }
+
         // Skip a range that is known to be empty.
         let start = self.gaps.lock().skip(from, to);
+
+        // Count the tombstones before the first row, so that later scans can skip them.
         let mut removals = 0;
         let mut first = None;
         let each_row = |row: Row<'_>| {
@@ -274,14 +298,17 @@ impl Layers {
                 removals += usize::from(first.is_none());
                 return ControlFlow::Continue(());
             };
+
             let key = Bytes::from(row.key());
             first.get_or_insert_with(|| key.clone());
             visitor(key, Bytes::copy_from_slice(value))
         };
+
         match self.sled() {
             Some(sled) => sled.visit(&self.rows, self.checkpointed, (&start, to), mode, each_row),
             None => self.rows.visit((&start, to), mode, each_row),
         }?;
+
         self.gaps.lock().record_gap(from, first.as_deref().unwrap_or(to), removals);
         Ok(())
     }

@@ -8,18 +8,19 @@ use bytes::Bytes;
 use super::error::StateError;
 
 const VERSION: u8 = 1;
-/// Bytes of an encoded marker, without its opaque part.
+/// The size of an encoded marker, excluding [`Marker::opaque`].
 const FIXED_BYTES: usize = 1 + 8 + 16 + 4 + 4;
 
-/// The position and the digest of a state.
+/// Identifies a version of the state by its log index and the digest of its rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marker {
     /// Log index of the last entry applied.
     pub index: u64,
-    /// Wrapping sum of all rows' digests (`jeton_core`'s `row_digest`), as counted by the state
-    /// machine. The rows found on disk are compared with it.
+    /// The wrapping sum of all rows' digests (`jeton_core`'s `row_digest`), as computed by the
+    /// state machine. Storage compares it with the sum over the rows on disk to detect corruption.
     pub rows: u128,
-    /// Data of the layer above: log id, membership, the state machine's counters.
+    /// Metadata of the Raft layer, which storage does not interpret: the log id, the membership,
+    /// and the state machine's counters.
     pub opaque: Bytes,
 }
 
@@ -36,7 +37,8 @@ pub enum MarkerError {
 }
 
 impl Marker {
-    /// Compares `found`, the sum of the rows' digests, with the sum that the state machine counted.
+    /// Fails unless `found`, the sum of the stored rows' digests, equals the sum that the state
+    /// machine computed.
     pub(super) fn check(&self, found: u128) -> Result<(), StateError> {
         if found == self.rows {
             return Ok(());
@@ -51,9 +53,11 @@ impl Marker {
         out.push(VERSION);
         out.extend_from_slice(&self.index.to_be_bytes());
         out.extend_from_slice(&self.rows.to_be_bytes());
-        let opaque_len = u32::try_from(self.opaque.len()).expect("a marker is small");
+
+        let opaque_len = u32::try_from(self.opaque.len()).expect("a marker is smaller than 4 GiB");
         out.extend_from_slice(&opaque_len.to_be_bytes());
         out.extend_from_slice(&self.opaque);
+
         let crc = crc32fast::hash(&out);
         out.extend_from_slice(&crc.to_be_bytes());
         out
@@ -62,22 +66,25 @@ impl Marker {
     /// Decodes the result of [`Marker::encode`].
     ///
     /// # Errors
-    /// [`MarkerError`] for any other bytes.
+    /// [`MarkerError`] if the bytes are corrupt, or have an unknown format version.
     pub fn decode(bytes: &[u8]) -> Result<Self, MarkerError> {
         let (body, crc) = bytes.split_last_chunk::<4>().ok_or(MarkerError::Damaged)?;
         if crc32fast::hash(body) != u32::from_be_bytes(*crc) {
             return Err(MarkerError::Damaged);
         }
+
         let (version, rest) = body.split_first().ok_or(MarkerError::Damaged)?;
         if *version != VERSION {
             return Err(MarkerError::Newer(*version));
         }
+
         let (index, rest) = rest.split_first_chunk::<8>().ok_or(MarkerError::Damaged)?;
         let (rows, rest) = rest.split_first_chunk::<16>().ok_or(MarkerError::Damaged)?;
         let (opaque_len, opaque) = rest.split_first_chunk::<4>().ok_or(MarkerError::Damaged)?;
         if usize::try_from(u32::from_be_bytes(*opaque_len)) != Ok(opaque.len()) {
             return Err(MarkerError::Damaged);
         }
+
         Ok(Self {
             index: u64::from_be_bytes(*index),
             rows: u128::from_be_bytes(*rows),

@@ -1,8 +1,9 @@
 //! Buffers the writes since the last checkpoint for the next redo file. Reads don't use this
 //! buffer.
 //!
-//! Writes are appended in the file's format, and sorted only by the checkpoint. A write replaces an
-//! earlier write of the same key, so a hot row fills neither the memory nor the file.
+//! Writes are appended in the row format of redo files, and are not sorted until the checkpoint. A
+//! write replaces any earlier write of the same key, so a frequently updated row takes little space
+//! in memory and in the file.
 
 use super::directory::key_start;
 use super::packed::WriteNumber;
@@ -13,7 +14,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// every few writes.
 const SPARE_CHUNKS_MAX: usize = 256;
 
-/// Writes with consecutive numbers.
+/// A buffer of the writes between two checkpoints. The writes are numbered consecutively.
 #[derive(Default)]
 pub(super) struct Overlay {
     /// The number of the last write before this overlay.
@@ -25,6 +26,7 @@ pub(super) struct Overlay {
     bytes: usize,
 }
 
+/// The location of an encoded row in the overlay's chunks.
 #[derive(Clone, Copy, Default)]
 struct Slot {
     chunk: u32,
@@ -33,11 +35,12 @@ struct Slot {
 }
 
 impl Overlay {
+    /// Creates an empty overlay whose first write will follow `previous_write`.
     pub(super) fn after(previous_write: WriteNumber) -> Self {
         Self { previous_write, ..Self::default() }
     }
 
-    /// The number of the last write.
+    /// Returns the number of the most recent write.
     pub(super) fn last(&self) -> WriteNumber {
         self.previous_write + self.writes() as u64
     }
@@ -59,20 +62,24 @@ impl Overlay {
 
     /// Appends a write. `replaced` is the number of the previous write of the same key.
     pub(super) fn push(&mut self, row: StoredRow<'_>, replaced: Option<WriteNumber>) {
+        // If this overlay holds the replaced write, empty its slot, and reuse the space if the new
+        // row fits.
         let earlier = replaced.and_then(|number| number.checked_sub(self.previous_write + 1));
         let bytes = row_bytes(row);
         let slot = match earlier.map(|index| std::mem::take(&mut self.slots[index as usize])) {
             Some(slot) if bytes <= slot.bytes as usize => slot,
-            // The row has grown and will probably grow again.
+            // The row has grown and will probably grow again, so allocate 25 % extra.
             Some(_) => self.allocate_slot(bytes + bytes / 4),
             None => self.allocate_slot(bytes),
         };
+
         put_row(&mut self.chunks[slot.chunk as usize][slot.offset as usize..], row);
         self.slots.push(slot);
     }
 
     fn allocate_slot(&mut self, bytes: usize) -> Slot {
-        // A large row gets a dedicated chunk, while small rows keep filling earlier chunks.
+        // Use one of the last 16 chunks if it has enough capacity. Otherwise add a chunk: a
+        // dedicated one for a large row, or a shared one for a small row.
         let has_capacity =
             |index: &usize| self.chunks[*index].len() + bytes <= self.chunks[*index].capacity();
         let chunk = (0..self.chunks.len()).rev().take(16).find(has_capacity).unwrap_or_else(|| {
@@ -83,6 +90,7 @@ impl Overlay {
             });
             self.chunks.len() - 1
         });
+
         let offset = self.chunks[chunk].len();
         self.chunks[chunk].resize(offset + bytes, 0);
         self.bytes += bytes;
@@ -106,8 +114,11 @@ impl Overlay {
     pub(super) fn sorted(&self) -> impl Iterator<Item = StoredRow<'_>> {
         let row = |slot: &Slot| {
             let mut stored = &self.chunks[slot.chunk as usize][slot.offset as usize..];
-            take_row(&mut stored).expect("a slot begins with a row")
+            take_row(&mut stored).expect("every non-empty slot holds an encoded row")
         };
+
+        // Skip replaced writes. Sort by the keys' leading bytes, and compare whole keys only on a
+        // tie.
         let slots = self.slots.iter().filter(|slot| slot.bytes > 0);
         let mut slots: Vec<_> = slots.map(|slot| (key_start(row(slot).0), slot)).collect();
         slots.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| row(a.1).0.cmp(row(b.1).0)));
@@ -127,6 +138,7 @@ mod tests {
         for len in (0..=value.len()).step_by(100) {
             overlay.push((b"a", Some(&value[..len])), (len > 0).then(|| overlay.last()));
         }
+
         assert!(overlay.sorted().eq([(&b"a"[..], Some(&value[..])), (b"b", None)]));
         assert!(overlay.bytes() < 7 * value.len(), "{}", overlay.bytes());
     }

@@ -1,4 +1,5 @@
-//! A piece: a few kilobytes of rows in key order. The in-memory table consists of pieces.
+//! The in-memory table consists of pieces. A piece ([`PackedRows`]) stores a few kilobytes of rows
+//! in key order, like a leaf page of a B-tree.
 //!
 //! ```text
 //!   slots   for each row, in order of key: the first four bytes of its key suffix, and its offset
@@ -6,13 +7,14 @@
 //!   row   = length of the key suffix u16 ‖ number u48 ‖ length of the value u32 ‖ suffix ‖ value
 //! ```
 //!
-//! A search compares the contiguous slots, and usually reads only the row that it finds.
+//! A lookup is a binary search over the slots, which are contiguous in memory. The four key bytes
+//! in each slot decide most comparisons, so a lookup usually reads only the matching row.
 
 use std::cmp::Ordering;
 
 use bytes::{Buf as _, BufMut as _};
 
-/// Longest key, far longer than any key of the state machine.
+/// The maximum length of a key. All keys of the state machine are far shorter.
 pub(super) const KEY_BYTES_MAX: usize = (1 << 15) - 1;
 /// Maximum size of a piece, unless it contains only one row.
 pub(super) const PIECE_BYTES_MAX: usize = 7 << 10;
@@ -21,11 +23,13 @@ const REMOVED: u32 = u32::MAX;
 /// Size of the row header, which precedes the key suffix.
 const HEAD_BYTES: usize = 8 + 4;
 
-/// Counts the writes since the state was opened. A row from the base file has 0. A million writes
-/// a second would take eight years to use up its 48 bits.
+/// The sequence number of a write, counted since the state was opened. Rows loaded from the base
+/// file have the number 0. Only 48 bits are stored, which last eight years at a million writes a
+/// second.
 pub(super) type WriteNumber = u64;
 
-/// A row, or its removal if `value` is `None`. Its key is stored in two parts.
+/// A row, or a tombstone if `value` is `None`. The key is `head` followed by `tail`, because a
+/// piece stores the common prefix of its keys only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Row<'r> {
     head: &'r [u8],
@@ -73,7 +77,7 @@ impl<'r> Row<'r> {
         self.head.cmp(head).then_with(|| self.tail.cmp(tail))
     }
 
-    /// Bytes of the row in a piece whose keys share no prefix.
+    /// Returns the row's encoded size in bytes, before the piece's common key prefix is subtracted.
     pub(super) fn encoded_len(&self) -> usize {
         HEAD_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
     }
@@ -94,6 +98,7 @@ pub(super) struct PackedRows {
 
 #[derive(Clone, Copy)]
 struct Slot {
+    /// The first four bytes of the row's key suffix, as a big-endian number.
     hint: u32,
     offset: u32,
 }
@@ -107,8 +112,9 @@ fn size_class(len: usize) -> usize {
     len.next_multiple_of((len.next_power_of_two() / 8).clamp(1, PIECE_BYTES_MAX))
 }
 
-/// Returns the capacity to allocate for a piece. Nearly all pieces get the same capacity, so they
-/// can reuse each other's memory. Growing through many sizes would fragment the heap.
+/// Returns the buffer capacity for a piece of `len` bytes and `rows` rows. Nearly all pieces get
+/// the same capacity, so the allocator can reuse the memory of one piece for another. Buffers that
+/// grow through many different sizes would fragment the heap.
 fn capacity_for(len: usize, rows: usize) -> usize {
     let is_typical = rows > 2 && (PIECE_BYTES_MAX / 3..=PIECE_BYTES_MAX).contains(&len);
     if is_typical { PIECE_BYTES_MAX } else { size_class(len) }
@@ -117,15 +123,19 @@ fn capacity_for(len: usize, rows: usize) -> usize {
 impl PackedRows {
     pub(super) fn from_rows(rows: &[Row<'_>]) -> Self {
         debug_assert!(rows.windows(2).all(|pair| pair[0].cmp_key(&pair[1].key()).is_lt()));
+
+        // The keys are sorted, so a prefix of both the first and the last key is common to all.
         let first = rows.first().map(Row::key).unwrap_or_default();
         let prefix_len = match rows {
             [_, .., last] => common_prefix(&first, &last.key()),
             _ => 0,
         };
+
         let len = prefix_len + rows.iter().map(|row| row.encoded_len() - prefix_len).sum::<usize>();
         let mut bytes = Vec::with_capacity(capacity_for(len, rows.len()));
         bytes.extend_from_slice(&first[..prefix_len]);
         bytes.resize(len, 0);
+
         let slots = Vec::with_capacity(size_class(rows.len() + 1));
         let mut packed = Self { slots, bytes, prefix_len };
         let mut offset = prefix_len;
@@ -137,23 +147,32 @@ impl PackedRows {
         packed
     }
 
+    /// Encodes `row` into the buffer at `offset`, and returns a slot that points to it.
+    ///
     /// # Panics
     /// If the key is longer than [`KEY_BYTES_MAX`]; the state machine has no such key.
     fn write(&mut self, offset: usize, row: &Row<'_>) -> Slot {
         assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
-        assert!(row.number >> 48 == 0, "the numbers of writes are used up: restart the node");
+        assert!(row.number >> 48 == 0, "the write counter has overflowed: restart the node");
+
         let suffix_len = row.key_len() - self.prefix_len;
         let mut to = &mut self.bytes[offset..];
+        // The first word packs the write number (48 bits) and the suffix length (16 bits).
         to.put_u64_ne(row.number << 16 | suffix_len as u64);
         to.put_u32_ne(row.value.map_or(REMOVED, |value| value.len() as u32));
+
+        // Write the key without the common prefix, which may end in `head` or in `tail`.
         to.put_slice(&row.head[self.prefix_len.min(row.head.len())..]);
         to.put_slice(&row.tail[self.prefix_len.saturating_sub(row.head.len())..]);
         to.put_slice(row.value.unwrap_or_default());
+
         let hint = sort_hint(&self.bytes[offset + HEAD_BYTES..][..suffix_len]);
         Slot { hint, offset: u32::try_from(offset).expect("a piece is far below 4 GiB") }
     }
 
-    /// Writes a row or its removal in place. `key` must equal the row's key.
+    /// Inserts or overwrites a row or tombstone in place, and returns the metadata of the replaced
+    /// row. `key` must equal the row's key. Fails if the key lacks the piece's common prefix, or if
+    /// the piece would become too large.
     pub(super) fn put(
         &mut self,
         key: &[u8],
@@ -168,11 +187,14 @@ impl PackedRows {
             }
             Err(_) => (self.bytes.len(), 0, None),
         };
+
+        // Only a piece with a single row may exceed the size limit.
         let new_bytes = row.encoded_len() - self.prefix_len;
         let has_others = self.len() > usize::from(found.is_ok());
         if has_others && self.bytes.len() - old_bytes + new_bytes > PIECE_BYTES_MAX {
             return Err(DoesNotFit);
         }
+
         if old_bytes != new_bytes {
             self.move_rows(offset + old_bytes, offset + new_bytes);
         }
@@ -189,23 +211,26 @@ impl PackedRows {
         let old_len = self.bytes.len();
         let len = self.bytes.len() - from + to;
         let capacity = capacity_for(len, self.len());
+
         if len > old_len {
             self.bytes.reserve_exact(capacity - old_len);
             self.bytes.resize(len, 0);
         }
+
         if from < old_len {
             self.bytes.copy_within(from..old_len, to);
             for slot in self.slots.iter_mut().filter(|slot| slot.offset as usize >= from) {
                 slot.offset = (slot.offset as usize - from + to) as u32;
             }
         }
+
         self.bytes.truncate(len);
         if capacity < self.bytes.capacity() / 4 {
             self.bytes.shrink_to(capacity);
         }
     }
 
-    /// Number of rows and removals.
+    /// Returns the number of rows, including tombstones.
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }
@@ -219,6 +244,7 @@ impl PackedRows {
         let mut stored = &self.bytes[slot.offset as usize..];
         let first = stored.get_u64_ne();
         let value_len = stored.get_u32_ne();
+
         let (tail, value) = stored.split_at(usize::from(first as u16));
         let value = (value_len != REMOVED).then(|| &value[..value_len as usize]);
         Row { head: &self.bytes[..self.prefix_len], tail, value, number: first >> 16 }
@@ -229,7 +255,7 @@ impl PackedRows {
         self.slots[index..].iter().map(|slot| self.row(*slot))
     }
 
-    /// The index of a key, or the index where it would be inserted.
+    /// Returns `Ok` with the index of `key`, or `Err` with the index at which it would be inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (start, suffix) = key.split_at(self.prefix_len.min(key.len()));
         match self.bytes[..self.prefix_len].cmp(start) {
@@ -246,19 +272,20 @@ impl PackedRows {
         })
     }
 
-    /// The row or removal with this key.
+    /// Returns the row or tombstone with this key.
     pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
         self.find(key).ok().map(|index| self.row(self.slots[index]))
     }
 }
 
-/// Returns the first four bytes as a number. Hints that differ sort like their byte strings.
+/// Returns the first four bytes, padded with zeros, as a big-endian number. If the numbers of two
+/// byte strings differ, the strings sort in the same order as the numbers.
 pub(super) fn sort_hint(bytes: &[u8]) -> u32 {
     let padded = || std::array::from_fn(|index| bytes.get(index).copied().unwrap_or(0));
     u32::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(padded))
 }
 
-/// Length of the common prefix of two keys.
+/// Returns the length of the common prefix of two keys.
 pub(super) fn common_prefix(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(a, b)| a == b).count()
 }
@@ -278,6 +305,7 @@ mod tests {
         PackedRows::from_rows(&rows)
     }
 
+    /// Generates rows with similar keys, including tombstones and a few large values.
     fn rows() -> impl Strategy<Value = Rows> {
         let key = (0_usize..4, proptest::collection::vec(0_u8..2, 0..7))
             .prop_map(|(same, suffix)| [vec![7; same], suffix].concat());
@@ -293,6 +321,7 @@ mod tests {
         #[test]
         fn rows_are_found_as_they_were_written(mut model in rows(), probes in rows()) {
             let mut packed = pack(&model);
+            // Overwrite every third row, then write more rows. Skip writes that don't fit.
             let resized = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));
             for (key, value) in resized.chain(probes.clone()).collect::<Vec<_>>() {
                 if let Ok(replaced) = packed.put(&key, &Row::new(&key, value.as_deref(), 1 << 47)) {
@@ -300,12 +329,14 @@ mod tests {
                     prop_assert_eq!(replaced.map(|row| row.value_bytes), old);
                 }
             }
+
             prop_assert_eq!(packed.len(), model.len());
             for (at, (key, value)) in model.iter().enumerate() {
                 let row = packed.rows_from(at).next().unwrap();
                 prop_assert_eq!((&row.key(), row.value), (key, value.as_deref()));
                 prop_assert_eq!((packed.find(key), row.number), (Ok(at), 1 << 47));
             }
+
             for key in probes.keys() {
                 let known = model.get(key).map(Option::as_deref);
                 prop_assert_eq!(packed.get(key).map(|row| row.value), known);
@@ -314,6 +345,7 @@ mod tests {
                     model.range(..key.clone()).count()
                 );
             }
+
             // Packing the rows again, with their keys in two parts, gives the same piece.
             let again: Vec<_> = packed.rows_from(0).collect();
             prop_assert_eq!(PackedRows::from_rows(&again).bytes, pack(&model).bytes);

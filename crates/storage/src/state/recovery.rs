@@ -21,13 +21,16 @@ use crate::disk::Disk;
 /// The result of opening the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenReport {
-    /// Marker of the opened state. `None`: it is empty, and the log must start at its first entry.
+    /// The marker of the opened state. `None` means that the state is empty, so the log must be
+    /// replayed from its first entry.
     pub applied: Option<Marker>,
-    /// Something was damaged, and the state was rebuilt from other files.
+    /// Whether a base file or a sled database was corrupt, so that the state was rebuilt from other
+    /// files.
     pub rebuilt: bool,
-    /// Number of rows. `None` if the base was opened by its index, so that they were not read.
+    /// The number of rows. `None` if the base file was opened through its index file, in which case
+    /// the rows were not counted.
     pub rows: Option<u64>,
-    /// Unusual findings, in the order of their discovery.
+    /// The anomalies that recovery detected, in order of detection.
     pub findings: Vec<Finding>,
 }
 
@@ -37,10 +40,10 @@ pub struct OpenReport {
 pub enum Finding {
     /// An earlier release was interrupted during a checkpoint. The checkpoint is now finished.
     CheckpointFinished {
-        /// Index of the rows now.
+        /// The log index of the finished checkpoint.
         index: u64,
     },
-    /// A redo file can't be read. The log still has its content.
+    /// A redo file is corrupt. No data is lost, because the log still contains its writes.
     RedoDamaged {
         /// The log index of the redo file.
         index: u64,
@@ -52,12 +55,12 @@ pub enum Finding {
         /// A description of the damage.
         reason: String,
     },
-    /// The base is ahead of the rows of an earlier release. Either that release was interrupted
-    /// while it installed another node's base, or the end of its rows was lost.
+    /// The base file is newer than the sled database of an early release. Either that release was
+    /// interrupted while it installed a snapshot, or sled lost its most recent writes.
     BaseAhead {
-        /// The base's index.
+        /// The log index of the base file.
         base: u64,
-        /// The rows' index.
+        /// The log index of the rows in the sled database.
         rows: Option<u64>,
     },
     /// A base can't be read.
@@ -73,11 +76,14 @@ pub enum Finding {
 pub(super) struct RecoveredState {
     pub(super) loaded: LoadedBase,
     pub(super) changes: ReplayedChanges,
-    /// If the base were damaged, it could not be rebuilt from other files.
+    /// Whether the base file is irreplaceable: if it became corrupt, the other files would not
+    /// suffice to rebuild the state.
     pub(super) base_is_only_copy: bool,
     pub(super) report: OpenReport,
 }
 
+/// Removes unfinished files, imports legacy rows, and opens the newest intact state. If
+/// `uses_index` is set, a base file with an index file is opened without reading all rows.
 pub(super) fn recover(
     location: &Location,
     open_legacy: OpenLegacyRows<'_>,
@@ -86,16 +92,21 @@ pub(super) fn recover(
     let disk = location.disk.as_ref();
     let dir = location.dir.as_path();
     disk.create_dir_all(dir).map_err(disk_error("create", dir))?;
+
     for name in files::find(disk, dir)?.unfinished {
         remove(disk, &dir.join(name))?;
     }
-    // The log may be purged because of a base found here, so its name must survive a power cut.
+    // The node may purge its log up to a base file in this directory. So fsync the directory, to
+    // make sure that the file's directory entry survives a power failure.
     disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
+
     let mut findings = Vec::new();
     import::run(disk, dir, open_legacy, &mut findings)?;
+
     let found = files::find(disk, dir)?;
     let report = OpenReport { findings, ..OpenReport::default() };
     let recovered = Recovery { location, uses_index, disk, dir, found, report }.run()?;
+
     for finding in &recovered.report.findings {
         tracing::warn!(?finding, "opening the state");
     }
@@ -113,6 +124,7 @@ struct Recovery<'p> {
 
 impl Recovery<'_> {
     fn run(mut self) -> Result<RecoveredState, StateError> {
+        // Try the base files from the newest to the oldest.
         let mut damaged = None;
         for base in self.found.bases.clone().into_iter().rev() {
             match self.load_from_base(Some(base)) {
@@ -124,7 +136,9 @@ impl Recovery<'_> {
                 }
             }
         }
-        // Replay from the beginning. This is possible as long as there was at most one base.
+
+        // No base file is usable, so replay the redo files onto the empty state. The redo files
+        // reach back that far only until the second base file is written.
         let (loaded, changes) = self.load_from_base(None)?;
         match damaged {
             Some(base) if loaded.marker.is_none() => {
@@ -142,10 +156,14 @@ impl Recovery<'_> {
     ) -> Result<(LoadedBase, ReplayedChanges), StateError> {
         let path = base.map(|base| base_path(self.dir, base));
         let (changes, last) = self.read_redo_chain(base)?;
+
         if let Some(mut loaded) = base.and_then(|base| self.open_with_index(base, &changes)) {
             loaded.marker = last.or(loaded.marker);
             return Ok((loaded, changes));
         }
+
+        // Without an index file, read all rows, and verify their digest against the marker of the
+        // last redo file.
         let mut loaded = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
         let (Some(last), Some(sums)) = (last, loaded.sums) else { return Ok((loaded, changes)) };
         match last.check(sums.digest) {
@@ -154,7 +172,8 @@ impl Recovery<'_> {
                 Ok((loaded, changes))
             }
             Err(error) => {
-                // The log still has the content of these redo files.
+                // The redo files produce a different state than their marker describes. Use the
+                // base file alone: the log still contains the later writes.
                 let index = last.index;
                 let reason = error.to_string();
                 self.report.findings.push(Finding::RedoDamaged { index, reason });
@@ -165,23 +184,26 @@ impl Recovery<'_> {
         }
     }
 
-    /// Opens a base through its index file, if that is usable. Otherwise the caller reads the whole
-    /// base, which reveals whether the base is damaged, too.
+    /// Opens a base file through its index file. Returns `None` if the index file is disabled,
+    /// missing or unusable. The caller then reads the whole base file, which also detects whether
+    /// the base file itself is corrupt.
     fn open_with_index(&self, base: u64, changes: &ReplayedChanges) -> Option<LoadedBase> {
         if !self.uses_index || !self.found.indexes.contains(&base) {
             return None;
         }
+
         let frames = base_index::read(self.location, base);
         let loaded = frames.and_then(|frames| LoadedBase::from_frames(frames, changes, None));
         loaded.inspect_err(|error| tracing::warn!(%error, "the whole base file must be read")).ok()
     }
 
-    /// Reads the redo files that continue from `index`, up to the first damaged one. Also returns
-    /// the marker of the last one.
+    /// Reads the chain of redo files that continues from log index `index`, and stops before the
+    /// first corrupt file. Returns their changes, and the marker of the last file that was used.
     fn read_redo_chain(
         &mut self,
         mut index: Option<u64>,
     ) -> Result<(ReplayedChanges, Option<Marker>), StateError> {
+        // Determine the chain from the file headers alone.
         let mut chain = Vec::new();
         let mut markers = Vec::new();
         for redo in self.found.redos.clone() {
@@ -194,8 +216,7 @@ impl Recovery<'_> {
                     chain.push(redo);
                     markers.push(head.marker);
                 }
-                // A redo file that does not continue from here is useless, and so are those after
-                // it.
+                // The chain has a gap, so neither this file nor any later file can be applied.
                 Ok(_) => break,
                 Err(error) => {
                     self.record_damaged_redo(redo, error)?;
@@ -203,6 +224,8 @@ impl Recovery<'_> {
                 }
             }
         }
+
+        // Read the rows. If a file turns out to be corrupt, retry with the files before it.
         loop {
             match redo::read(self.disk, self.dir, &chain) {
                 Ok(changes) => return Ok((changes, markers[..chain.len()].last().cloned())),
@@ -214,7 +237,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Records a finding for a damaged redo file. Returns `error` if it has another cause.
+    /// Records a finding if `error` reports that the redo file is corrupt. Returns any other error
+    /// to the caller.
     fn record_damaged_redo(&mut self, index: u64, error: StateError) -> Result<(), StateError> {
         let finding = Finding::RedoDamaged { index, reason: describe_damage(&error).ok_or(error)? };
         if !self.report.findings.contains(&finding) {
@@ -223,6 +247,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
+    /// Removes the files that the opened state has no use for, and completes the report.
     fn finish(
         mut self,
         loaded: LoadedBase,
@@ -230,23 +255,33 @@ impl Recovery<'_> {
     ) -> Result<RecoveredState, StateError> {
         let applied = loaded.marker.as_ref().map(|marker| marker.index);
         let used = loaded.base.info().map(|info| info.marker.index);
-        // Redo files beyond the opened state were damaged or don't continue it. The log has their
-        // content, and the next checkpoints write it again.
+
+        // Remove the redo files that are ahead of the opened state: they are corrupt or follow a
+        // gap. The log still contains their writes, and the next checkpoints store them again.
         for redo in self.found.redos.iter().filter(|redo| Some(**redo) > applied) {
             remove(self.disk, &files::redo_path(self.dir, *redo))?;
         }
+
+        // Base files newer than the opened one are corrupt. Remove those that the state has caught
+        // up with through redo files.
         for damaged in self.found.bases.iter().filter(|base| Some(**base) > used) {
             if Some(*damaged) <= applied {
                 remove(self.disk, &base_path(self.dir, *damaged))?;
             }
         }
+
+        // Remove snapshot downloads that are not ahead of the state.
         for incoming in self.found.incoming.iter().filter(|index| Some(**index) <= applied) {
             remove(self.disk, &incoming_path(self.dir, *incoming))?;
         }
+
+        // Keep only the index file through which the base file was opened. `sums` is `None` exactly
+        // if an index file was used.
         let used_index = used.filter(|_| loaded.sums.is_none());
         for index in self.found.indexes.iter().filter(|index| Some(**index) != used_index) {
             remove(self.disk, &index_path(self.dir, *index))?;
         }
+
         let base_is_only_copy = used.is_some_and(|used| !self.can_rebuild_without(used));
         self.report.rebuilt = self.report.findings.iter().any(|finding| {
             matches!(finding, Finding::BaseDamaged { .. } | Finding::RowsDamaged { .. })
@@ -256,8 +291,9 @@ impl Recovery<'_> {
         Ok(RecoveredState { loaded, changes, base_is_only_copy, report: self.report })
     }
 
-    /// Whether the state could be rebuilt without the base at `index`: redo files lead to it from
-    /// an older base or from the beginning.
+    /// Returns whether the state could be rebuilt without the base file at `index`. That requires
+    /// an unbroken chain of redo files up to `index`, from an older base file or from the empty
+    /// state.
     fn can_rebuild_without(&self, index: u64) -> bool {
         let mut reached = self.found.bases.iter().copied().filter(|older| *older < index).max();
         for redo in &self.found.redos {
@@ -271,15 +307,18 @@ impl Recovery<'_> {
                 _ => return false,
             }
         }
+
         reached >= Some(index)
     }
 }
 
-/// An open base, combined with the changes above it.
+/// An open base file, with the pinned rows and the marker that result from applying the redo files
+/// to it.
 pub(super) struct LoadedBase {
     pub(super) base: Frames,
     pub(super) pinned: BTreeMap<Bytes, Bytes>,
-    /// The marker of base and changes; `None` if there are neither.
+    /// The marker after applying the redo files. `None` if there is neither a base file nor a redo
+    /// file.
     pub(super) marker: Option<Marker>,
     /// The row count and digest of base and changes combined, if all rows were read.
     sums: Option<Sums>,
@@ -306,6 +345,7 @@ impl LoadedBase {
         path: Option<&Path>,
         changes: &ReplayedChanges,
     ) -> Result<Self, StateError> {
+        // Sum up the rows of the base file that no change replaces or removes.
         let mut sums = Sums::default();
         let mut changed_rows = changes.table.range((&[], None)).peekable();
         let visit_row = |key: &[u8], digest| {
@@ -318,16 +358,20 @@ impl LoadedBase {
             Some(path) => Frames::read(Reader::open(disk, path, Kind::Base)?, visit_row)?,
             None => Frames::default(),
         };
+
+        // Add the rows that the changes have written.
         let mut key = Vec::new();
         for change in changes.table.range((&[], None)) {
             if let Some(value) = change.value {
                 sums.add(row_digest(change.key_in(&mut key), value));
             }
         }
+
         Self::from_frames(base, changes, Some(sums))
     }
 
-    /// Reads the pinned rows.
+    /// Creates a `LoadedBase` by reading the pinned rows from `base`, and applying `changes` to
+    /// them.
     fn from_frames(
         base: Frames,
         changes: &ReplayedChanges,
@@ -337,17 +381,20 @@ impl LoadedBase {
         let frames = base.frames();
         let end = [PINNED_END].as_slice();
         let copy = Bytes::copy_from_slice;
+
         for frame in frames.iter_from(b"").take_while(|frame| frames.lower_bound(*frame) < end) {
             let payload = base.payload(frame)?;
             let rows = base_rows(&payload)?.into_iter().take_while(|(key, _)| *key < end);
             pinned.extend(rows.map(|(key, value)| (copy(key), copy(value))));
         }
+
         for row in changes.table.range((&[], Some(end))) {
             match row.value {
                 Some(value) => pinned.insert(row.key().into(), copy(value)),
                 None => pinned.remove(&row.key()[..]),
             };
         }
+
         let marker = base.info().map(|info| info.marker.clone());
         Ok(Self { base, pinned, marker, sums })
     }

@@ -1,7 +1,8 @@
 //! Redo files: the changes between two checkpoints.
 //!
-//! Each checkpoint writes one. Its head names the index it starts from and the one it leads to. The
-//! base and all redo files after it together make the state of the last checkpoint.
+//! Each checkpoint writes one redo file. The file's header holds the log indexes of the state
+//! before and after the changes. Applying all later redo files to a base file gives the state of
+//! the last checkpoint.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -25,14 +26,14 @@ pub(super) const REPLAYED_WRITE: WriteNumber = 1;
 /// Size of the batches in which replayed writes are added to the table.
 const BATCH_BYTES: usize = 128 << 10;
 
-/// Upper estimate for the size of a frozen overlay's file, in bytes.
+/// Returns an upper estimate, in bytes, of the size of the redo file for `frozen`.
 pub(super) fn estimate_bytes(frozen: &FrozenOverlay) -> u64 {
     const OVERHEAD_BYTES: usize = 4096;
     (frozen.overlay.row_bytes() + frozen.marker.opaque.len() + OVERHEAD_BYTES) as u64
 }
 
-/// Makes a frozen overlay durable, as changes to the state at `previous`. Returns the bytes of
-/// the file.
+/// Writes a frozen overlay to a redo file, and fsyncs it. `previous` is the log index of the
+/// previous checkpoint. Returns the file's size in bytes.
 pub(super) fn write(
     disk: &dyn Disk,
     dir: &Path,
@@ -42,7 +43,7 @@ pub(super) fn write(
     let path = redo_path(dir, frozen.marker.index);
     let written = write_to(disk, &path, previous, frozen);
     if written.is_err() {
-        // On a full disk, free the space that was used.
+        // Remove the partial file, because the disk may be full.
         remove_best_effort(disk, &tmp_path(&path));
     }
     written
@@ -75,8 +76,10 @@ pub(super) fn chain(
 ) -> Result<Vec<u64>, StateError> {
     let mut redos = find(disk, dir)?.redos;
     redos.retain(|redo| from < Some(*redo) && *redo <= to);
+
     let missing =
         |index| StateError::Damaged { path: redo_path(dir, index), reason: "it is missing".into() };
+    // Check for gaps: each file must start at or before the index where the previous file ends.
     for &redo in &redos {
         if let Some(previous) =
             read_head(disk, dir, redo)?.previous.filter(|index| Some(*index) > from)
@@ -85,6 +88,7 @@ pub(super) fn chain(
         }
         from = Some(redo);
     }
+
     if from < Some(to) { Err(missing(to)) } else { Ok(redos) }
 }
 
@@ -107,7 +111,7 @@ pub(super) struct ReplayedChanges {
     pub(super) tally: Tally,
 }
 
-/// Reads the changes of redo files.
+/// Reads the redo files with the given log indexes, and merges their changes into one table.
 pub(super) fn read(
     disk: &dyn Disk,
     dir: &Path,
@@ -116,10 +120,12 @@ pub(super) fn read(
     let mut files = RedoFiles::open(disk, dir, indexes)?;
     let mut replayed = ReplayedChanges::default();
     let mut batch = Vec::new();
+
     while let Some((key, value)) = files.peek() {
         replayed.tally.add(key, value, None);
         put_row(&mut batch, (key, value));
         files.advance()?;
+
         if batch.len() >= BATCH_BYTES || files.peek().is_none() {
             let mut rest = &batch[..];
             let rows = std::iter::from_fn(|| take_row(&mut rest));
@@ -129,6 +135,7 @@ pub(super) fn read(
             batch.clear();
         }
     }
+
     Ok(replayed)
 }
 
@@ -137,6 +144,7 @@ pub(super) struct RedoFiles<'d> {
     disk: &'d dyn Disk,
     /// The files that still have unread rows.
     files: BinaryHeap<Box<RedoFile>>,
+    /// A buffer that `advance` reuses for the key that it skips.
     skipped_key: Vec<u8>,
 }
 
@@ -156,10 +164,12 @@ impl<'d> RedoFiles<'d> {
                 files.push(Box::new(file));
             }
         }
+
         Ok(Self { disk, files, skipped_key: Vec::new() })
     }
 
-    /// The next write. `None` after the last one, and only if all files were intact.
+    /// Returns the next write without consuming it. Returns `None` once all files have been read to
+    /// their end and verified.
     pub(super) fn peek(&self) -> Option<StoredRow<'_>> {
         self.files.peek().map(|file| file.row())
     }
@@ -168,11 +178,15 @@ impl<'d> RedoFiles<'d> {
     pub(super) fn advance(&mut self) -> Result<(), UnreadableRedo> {
         let Some(first) = self.files.peek() else { return Ok(()) };
         first.row().0.clone_into(&mut self.skipped_key);
+
         while let Some(mut file) =
             self.files.peek_mut().filter(|next| next.row().0 == self.skipped_key)
         {
             let bytes = row_bytes(file.row());
             file.rest.advance(bytes);
+
+            // A file that is exhausted or unreadable has no row to compare, so it must leave the
+            // heap.
             let has_row = file.find_row(self.disk);
             if !matches!(has_row, Ok(true)) {
                 PeekMut::pop(file);
@@ -190,7 +204,7 @@ struct RedoFile {
     reader: Reader,
     /// The unread part of the current frame.
     rest: Bytes,
-    /// The leading bytes of the first key in `rest`.
+    /// The leading bytes of the first key in `unread`, which speed up comparisons.
     start: KeyStart,
 }
 
@@ -209,6 +223,7 @@ impl RedoFile {
                 Err(error) => return Err(UnreadableRedo { index: self.index, error }),
             }
         }
+
         self.start = key_start(self.row().0);
         Ok(true)
     }
@@ -235,8 +250,9 @@ impl PartialEq for RedoFile {
 
 impl Eq for RedoFile {}
 
-/// Whether a redo file continues from the state at `index`. It may contain changes that the state
-/// already has. That is harmless, because it contains the last change of each key.
+/// Returns whether the redo file with this header can be applied to the state at `index`, and
+/// advances it. The file may start before `index`, and so repeat changes that the state already
+/// has. That is harmless, because the file contains only the latest change of each key.
 pub(super) fn continues_from(head: &Head, index: Option<u64>) -> bool {
     head.previous <= index && index < Some(head.marker.index)
 }

@@ -39,11 +39,12 @@ const START_BYTES: usize = 8 + 2 + 4;
 const FRAME_HEAD_BYTES: usize = 1 + 4 + 4 + 4;
 /// A frame of rows is closed at this size, before compression.
 const FRAME_BYTES: usize = 256 << 10;
-/// A frame of a base is closed at this size. These frames are read individually: small frames are
-/// read faster, large frames compress better.
+/// A frame of a base file is closed at this size. Lookups read these frames individually, so the
+/// size is a compromise: small frames are faster to read, and large frames compress better.
 pub(super) const BASE_FRAME_BYTES: usize = 16 << 10;
-/// Maximum size of a frame. A row has at most half a MiB, and a head less than 2 MiB. The limit
-/// bounds the memory that a malicious backup can take.
+/// The maximum size of a frame. Valid frames stay below it, because a row is at most half a MiB,
+/// and a file header less than 2 MiB. The limit bounds the memory that reading a malicious backup
+/// can allocate.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 const END_BYTES: usize = FRAME_HEAD_BYTES + 8 + 16;
 
@@ -51,7 +52,7 @@ const HEAD_FRAME: u8 = 1;
 const ROWS_FRAME: u8 = 2;
 const END_FRAME: u8 = 3;
 
-/// A key with its value, or with `None` for its removal.
+/// A key and its value. A value of `None` is a tombstone, which marks the row as removed.
 pub(super) type StoredRow<'r> = (&'r [u8], Option<&'r [u8]>);
 
 /// The kind of a file.
@@ -61,7 +62,7 @@ pub(super) enum Kind {
     Redo,
     /// A complete state.
     Base,
-    /// The rows of a complete state that may leave the cluster.
+    /// A complete state, except for the rows that must not leave the cluster.
     Backup,
     /// The index of a base's frames.
     Index,
@@ -72,8 +73,9 @@ impl Kind {
         if self == Self::Base { BASE_FRAME_BYTES } else { FRAME_BYTES }
     }
 
-    /// Returns the compression level. The levels are low because rows are mostly digests and ids. A
-    /// base is written and read far more often than a backup.
+    /// Returns the zstd compression level, or `None` for uncompressed files. The levels are low
+    /// because rows are mostly digests and ids, which compress poorly. Base files get the faster
+    /// level, because they are written and read far more often than backups.
     fn zstd_level(self) -> Option<i32> {
         match self {
             Self::Redo | Self::Index => None,
@@ -95,7 +97,7 @@ impl Kind {
 /// The file header, which precedes the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Head {
-    /// The marker of the state that includes these rows.
+    /// The marker of the state after this file's rows have been applied.
     pub(super) marker: Marker,
     /// Log index of the state to which the rows apply. `None` means the empty state.
     pub(super) previous: Option<u64>,
@@ -117,8 +119,8 @@ impl Head {
     }
 }
 
-/// Converts an error of the file system for `path`. An encrypted file returns `InvalidData` if its
-/// bytes have changed.
+/// Returns a function that converts an I/O error on `path` into a [`StateError`]. `InvalidData` is
+/// reported as corruption, because an encrypted file returns it when authentication fails.
 pub(super) fn disk_error(
     operation: &'static str,
     path: &Path,
@@ -134,13 +136,13 @@ pub(super) fn disk_error(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameLocation {
     pub(super) offset: u64,
-    /// Bytes in the file.
+    /// The frame's size in the file, in bytes, including its header.
     pub(super) stored: usize,
-    /// Bytes of its rows, uncompressed.
+    /// The uncompressed size of the frame's rows, in bytes.
     pub(super) raw: usize,
 }
 
-/// Writes one file.
+/// Writes a row file under a temporary name, and renames it when it is complete.
 pub(super) struct Writer<'d> {
     disk: &'d dyn Disk,
     path: PathBuf,
@@ -168,8 +170,10 @@ impl<'d> Writer<'d> {
         let tmp = tmp_path(path);
         let file = disk.open_or_create(&tmp).map_err(disk_error("create", &tmp))?;
         file.set_len(0).map_err(disk_error("empty", &tmp))?;
+
         let compressor = kind.zstd_level().map(Compressor::new).transpose();
         let compressor = compressor.map_err(disk_error("compress", &tmp))?;
+
         let mut writer = Self {
             disk,
             path: path.to_owned(),
@@ -184,6 +188,7 @@ impl<'d> Writer<'d> {
             frame_rows: 0,
             rows: 0,
         };
+
         let mut start = [kind.magic().as_slice(), &VERSION.to_be_bytes()].concat();
         start.extend_from_slice(&crc32fast::hash(&start).to_be_bytes());
         writer.append(&start)?;
@@ -200,34 +205,35 @@ impl<'d> Writer<'d> {
         Ok(())
     }
 
-    /// Adds a row without closing the frame; the caller does that.
+    /// Adds a row to the open frame, however large the frame gets. The caller must call
+    /// [`Writer::close_frame`].
     pub(super) fn add(&mut self, row: StoredRow<'_>) {
         put_row(&mut self.frame, row);
         self.frame_rows += 1;
     }
 
-    /// Bytes of the rows added since the last frame was closed.
+    /// Returns the size of the rows in the open frame, in bytes.
     pub(super) fn open_bytes(&self) -> usize {
         self.frame.len()
     }
 
-    /// Copies a frame from another file. It contains `rows` rows, whose keys come after all earlier
-    /// ones.
+    /// Appends an encoded frame of `rows` rows that was copied from another file, and returns its
+    /// offset. The frame's keys must sort after all keys written so far.
     pub(super) fn push_frame(&mut self, frame: &[u8], rows: u64) -> Result<u64, StateError> {
-        debug_assert!(self.frame.is_empty(), "the rows before it are in a frame of their own");
+        debug_assert!(self.frame.is_empty(), "the open frame must be closed before a frame is copied");
         let offset = self.offset;
         self.rows += rows;
         self.append(frame)?;
         Ok(offset)
     }
 
-    /// The file that is being written.
+    /// Returns the file that is being written.
     pub(super) fn file(&self) -> &Arc<dyn DiskFile> {
         &self.file
     }
 
-    /// Writes the end, makes the file durable and renames it to its final name. Returns its length.
-    /// If that fails, the file is removed: its space may be needed.
+    /// Writes the end frame, fsyncs the file, and renames it to its final name. Returns the file's
+    /// length. On failure, removes the temporary file to free its disk space.
     pub(super) fn finish(mut self) -> Result<u64, StateError> {
         self.end().inspect_err(|_| remove_best_effort(self.disk, &self.tmp))?;
         Ok(self.offset)
@@ -235,31 +241,38 @@ impl<'d> Writer<'d> {
 
     fn end(&mut self) -> Result<(), StateError> {
         self.close_frame()?;
+
         let mut end = self.rows.to_be_bytes().to_vec();
         end.extend_from_slice(&self.hash.digest128().to_be_bytes());
         self.write_frame(END_FRAME, &end)?;
+
         self.sync()?;
         publish(self.disk, &self.tmp, &self.path)
     }
 
-    /// Cancels the file and removes it.
+    /// Stops writing, and removes the temporary file.
     pub(super) fn abandon(self) -> Result<(), StateError> {
         self.disk.remove(&self.tmp).map_err(disk_error("remove", &self.tmp))
     }
 
-    /// Writes the rows added since the last frame; returns `None` if there are none.
+    /// Writes the buffered rows as one frame, and returns its location. Returns `None` if no rows
+    /// are buffered.
     pub(super) fn close_frame(&mut self) -> Result<Option<FrameLocation>, StateError> {
         if self.frame.is_empty() {
             return Ok(None);
         }
+
         let mut rows = std::mem::take(&mut self.frame);
         let offset = self.offset;
         let raw = rows.len();
         self.write_frame(ROWS_FRAME, &rows)?;
         self.rows += std::mem::take(&mut self.frame_rows);
+
+        // Reuse the buffer for the next frame.
         rows.clear();
         self.frame = rows;
-        let stored = usize::try_from(self.offset - offset).expect("a frame is in memory");
+
+        let stored = usize::try_from(self.offset - offset).expect("a frame's size fits in usize");
         Ok(Some(FrameLocation { offset, stored, raw }))
     }
 
@@ -273,6 +286,7 @@ impl<'d> Writer<'d> {
         };
         let raw = if compressed.is_some() { payload.len() } else { 0 };
         let stored = compressed.as_deref().unwrap_or(payload);
+
         let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + stored.len());
         frame.push(kind);
         frame.extend_from_slice(&len_u32(stored.len()).to_be_bytes());
@@ -280,6 +294,7 @@ impl<'d> Writer<'d> {
         let crc = frame_crc(&frame, stored);
         frame.extend_from_slice(&crc.to_be_bytes());
         frame.extend_from_slice(stored);
+
         self.append(&frame)
     }
 
@@ -298,17 +313,17 @@ impl<'d> Writer<'d> {
     }
 }
 
-/// Renames a synced file, durably.
+/// Renames a file that is already fsynced, and fsyncs the directory to make the rename durable.
 pub(super) fn publish(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StateError> {
     disk.rename(from, to).map_err(disk_error("rename", from))?;
     let dir = to.parent().unwrap_or(Path::new("."));
     disk.sync_dir(dir).map_err(disk_error("sync", dir))
 }
 
-/// Reads one file from its beginning.
+/// Reads and verifies a row file sequentially.
 pub(super) struct Reader {
     path: PathBuf,
-    /// `None` after [`Reader::next_payload`].
+    /// `None` while the file is closed between calls of [`Reader::next_payload`].
     file: Option<Arc<dyn DiskFile>>,
     len: u64,
     offset: u64,
@@ -329,15 +344,17 @@ impl Reader {
         Self::from_file(file, path, kind)
     }
 
-    /// Checks the head of a file that is already open.
+    /// Creates a reader for a file that is already open, and verifies the file's header.
     pub(super) fn from_file(
         file: Arc<dyn DiskFile>,
         path: &Path,
         kind: Kind,
     ) -> Result<Self, StateError> {
         let len = file.len().map_err(disk_error("read", path))?;
+        // A placeholder until the real header has been read below.
         let head =
             Head { marker: Marker { index: 0, rows: 0, opaque: Bytes::new() }, previous: None };
+
         let mut reader = Self {
             path: path.to_owned(),
             file: Some(file),
@@ -351,10 +368,11 @@ impl Reader {
             kind,
             ended: false,
         };
+
         reader.check_start()?;
         let (frame, payload) = reader.next_frame()?;
         let head = Head::decode(&payload).filter(|_| frame == HEAD_FRAME);
-        reader.head = head.ok_or_else(|| reader.damaged("it has no head"))?;
+        reader.head = head.ok_or_else(|| reader.damaged("its header is missing or invalid"))?;
         Ok(reader)
     }
 
@@ -362,7 +380,7 @@ impl Reader {
         &self.head
     }
 
-    /// Path of the file.
+    /// Returns the path of the file.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
@@ -371,12 +389,12 @@ impl Reader {
         self.file.as_ref().expect("only `next_payload` closes the file, and it opens it again")
     }
 
-    /// Position of the rows that were read last.
+    /// Returns the location of the frame that was read last.
     pub(super) fn location(&self) -> FrameLocation {
         self.location
     }
 
-    /// Length of the file in bytes.
+    /// Returns the length of the file in bytes.
     pub(super) fn file_bytes(&self) -> u64 {
         self.len
     }
@@ -401,8 +419,9 @@ impl Reader {
         payload
     }
 
-    /// Calls `visitor` with the payload, key and value of each row in the next frame, and returns
-    /// the payload. Returns `None` after the last frame, and only if the whole file was intact.
+    /// Reads the next frame, calls `visitor` with the frame's payload and each row's key and value,
+    /// and returns the payload. At the end frame, verifies the row count and the hash of the whole
+    /// file, and returns `None`.
     pub(super) fn visit_rows(
         &mut self,
         visitor: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
@@ -410,6 +429,7 @@ impl Reader {
         if self.ended {
             return Ok(None);
         }
+
         let before = self.hash.digest128();
         let (frame, payload) = self.next_frame()?;
         match frame {
@@ -417,11 +437,12 @@ impl Reader {
             END_FRAME => {
                 let expected = [self.rows.to_be_bytes().as_slice(), &before.to_be_bytes()].concat();
                 if payload != expected {
-                    return Err(self.damaged("its rows aren't those that were written"));
+                    return Err(self.damaged("its row count or file checksum does not match"));
                 }
                 if self.offset != self.len {
-                    return Err(self.damaged("bytes follow its end"));
+                    return Err(self.damaged("it has extra bytes after its end frame"));
                 }
+
                 self.ended = true;
                 Ok(None)
             }
@@ -429,7 +450,8 @@ impl Reader {
         }
     }
 
-    /// Returns the next rows of a file without removals.
+    /// Returns the rows of the next frame, or `None` at the end of the file. Intended for base
+    /// files and backups, which contain no tombstones.
     pub(super) fn next_page(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, StateError> {
         let mut rows = Vec::new();
         let read = self.visit_rows(|frame, key, value| {
@@ -445,23 +467,26 @@ impl Reader {
     ) -> Result<(), StateError> {
         let mut last = self.last_key.as_deref();
         let mut rest = &payload[..];
+
         while !rest.is_empty() {
             let Some((key, value)) = take_row(&mut rest) else {
                 return Err(self.damaged("a row does not fit its frame"));
             };
             if key.len() > KEY_BYTES_MAX {
-                return Err(self.damaged("a key is longer than any may be"));
+                return Err(self.damaged("a key exceeds the maximum length"));
             }
             if last >= Some(key) {
                 return Err(self.damaged("its rows are out of order"));
             }
             if self.kind != Kind::Redo && value.is_none() {
-                return Err(self.damaged("a whole state removes no rows"));
+                return Err(self.damaged("it contains a tombstone, but is not a redo file"));
             }
+
             last = Some(key);
             self.rows += 1;
             visitor(payload, key, value);
         }
+
         self.last_key = last.map(Bytes::copy_from_slice);
         Ok(())
     }
@@ -471,8 +496,9 @@ impl Reader {
         let (body, crc) = start.split_at(START_BYTES - 4);
         let (magic, version) = body.split_at(8);
         if crc32fast::hash(body).to_be_bytes() != crc || magic != self.kind.magic() {
-            return Err(self.damaged("it does not start like such a file"));
+            return Err(self.damaged("its magic number or header checksum is invalid"));
         }
+
         let version = u16::from_be_bytes([version[0], version[1]]);
         if version != VERSION {
             return Err(StateError::Newer { path: self.path.clone(), version });
@@ -486,6 +512,7 @@ impl Reader {
         let head = FrameHead::decode(&head).map_err(|reason| self.damaged(reason))?;
         let stored = self.take(head.stored)?;
         let payload = head.payload(stored).map_err(|reason| self.damaged(reason))?;
+
         self.location =
             FrameLocation { offset, stored: FRAME_HEAD_BYTES + head.stored, raw: payload.len() };
         Ok((head.kind, payload))
@@ -495,10 +522,12 @@ impl Reader {
         if self.len - self.offset < bytes as u64 {
             return Err(self.damaged("it ends too early"));
         }
+
         let mut buffer = vec![0; bytes];
         self.file()
             .read_exact_at(&mut buffer, self.offset)
             .map_err(disk_error("read", &self.path))?;
+
         self.hash.update(&buffer);
         self.offset += bytes as u64;
         Ok(buffer.into())
@@ -518,30 +547,35 @@ struct FrameHead {
     stored: usize,
     raw: usize,
     crc: u32,
+    /// The header's bytes before the CRC. The CRC covers these bytes and the payload.
     checksummed: [u8; FRAME_HEAD_BYTES - 4],
 }
 
 impl FrameHead {
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
-        let (checksummed, mut crc) = bytes.split_first_chunk().ok_or("a frame has no head")?;
+        let (checksummed, mut crc) = bytes.split_first_chunk().ok_or("a frame's header is truncated")?;
         let mut head = checksummed.as_slice();
         let kind = head.get_u8();
         let stored = head.get_u32() as usize;
         let raw = head.get_u32() as usize;
+
         if raw > FRAME_BYTES_MAX || stored > FRAME_BYTES_MAX {
             return Err("a frame is too long");
         }
         Ok(Self { kind, stored, raw, crc: crc.get_u32(), checksummed: *checksummed })
     }
 
-    /// Checks and decompresses the payload `stored`, which follows this head.
+    /// Verifies the checksum of `stored`, the bytes that follow this header, and decompresses them.
     fn payload(&self, stored: Bytes) -> Result<Bytes, &'static str> {
         if frame_crc(&self.checksummed, &stored) != self.crc {
             return Err("a frame's checksum does not match");
         }
+
+        // A raw size of 0 means that the payload is not compressed.
         if self.raw == 0 {
             return Ok(stored);
         }
+
         match DECOMPRESSOR
             .with_borrow_mut(|decompressor| decompressor.decompress(&stored, self.raw))
         {
@@ -556,7 +590,7 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
-/// Reads the bytes of one frame of an open file, unchecked.
+/// Reads the bytes of one frame from an open file, without verifying their checksum.
 pub(super) fn read_frame(file: &dyn DiskFile, location: FrameLocation) -> Result<Bytes, RowsError> {
     let mut stored = vec![0; location.stored];
     file.read_exact_at(&mut stored, location.offset).map_err(|error| match error.kind() {
@@ -586,7 +620,7 @@ pub(super) fn rows_in_frame(frame: &Bytes) -> Result<Bytes, RowsError> {
     }
 }
 
-/// A key of a base, and its value.
+/// The key and value of a row in a base file.
 pub(super) type BaseRow<'r> = (&'r [u8], &'r [u8]);
 
 /// Decodes the rows in a frame of a base.
@@ -601,7 +635,7 @@ pub(super) fn base_rows(mut payload: &[u8]) -> Result<Vec<BaseRow<'_>>, RowsErro
     Ok(rows)
 }
 
-/// The number of bytes that [`put_row`] writes.
+/// Returns the number of bytes that [`put_row`] writes for this row.
 pub(super) fn row_bytes((key, value): StoredRow<'_>) -> usize {
     4 + key.len() + 1 + value.map_or(0, |value| 4 + value.len())
 }
@@ -616,7 +650,8 @@ pub(super) fn put_row(mut to: impl BufMut, (key, value): StoredRow<'_>) {
     }
 }
 
-/// Takes the next row or removal from the payload of a frame.
+/// Decodes the row or tombstone at the start of `from`, and advances `from` past it. Returns `None`
+/// if the bytes are truncated or malformed.
 pub(super) fn take_row<'p>(from: &mut &'p [u8]) -> Option<StoredRow<'p>> {
     let key = take_slice(from)?;
     match from.split_off_first()? {

@@ -1,13 +1,14 @@
 //! All rows of the state: an in-memory table that caches the base file and holds newer writes.
 //!
-//! Writes go straight into the table, and a read that needs a frame of the base adds that frame's
-//! rows to it. So a row is in memory once, and one search finds it. Two rules keep reads valid:
+//! Writes go straight into the table. A read that needs a frame of the base file adds that frame's
+//! rows to the same table. So memory holds only one copy of each row, and a read needs only one
+//! lookup. Two invariants keep reads correct:
 //!
-//! 1. The table has every row and removal that was written after the base.
-//! 2. It has all rows in the span of a frame that is marked as loaded.
+//! 1. The table has every row and tombstone that was written after the base file.
+//! 2. The table has all rows in the key range of every frame that is marked as loaded.
 //!
-//! Anything else may be evicted at any time. Frames are marked only under the table's lock, which
-//! is never held during disk I/O.
+//! All other rows may be evicted at any time. A frame is marked as loaded or unloaded only under
+//! the table's lock, which is never held during disk I/O.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -27,20 +28,23 @@ use super::sorted::{SortedTable, TrimFilter};
 
 /// Eviction skips at most this many recently used frames, and then evicts the next frame anyway.
 const EVICTION_SKIPS_MAX: usize = 64;
-/// Loaded frames may always use the memory limit divided by this number. Otherwise every read would
-/// go to disk.
+/// The memory limit divided by this number is always available for caching frames, even if the
+/// table is over its limit. Without this minimum, every read could end up going to disk.
 const MIN_CACHE_DIVISOR: usize = 16;
-/// For a base up to this size, even the cold rows stay in memory.
+/// If the base file's uncompressed size is at most this, even cold (rarely read) rows stay in
+/// memory.
 const SMALL_BASE_BYTES: usize = if cfg!(test) { 32 << 10 } else { 32 << 20 };
-/// Cache limit for cold frames. Above it, reading a cold row no longer loads its frame. A sweep
-/// reads cold rows in random order, and would otherwise load all of them.
+/// The cache limit for frames of cold (rarely read) rows. Above the limit, reading a cold row no
+/// longer caches its frame. Otherwise a sweep, which reads cold rows in random order, would load
+/// all cold frames into memory.
 const COLD_BYTES_MAX: usize = 4 * SMALL_BASE_BYTES;
 
 /// Whether a read may wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadMode {
+    /// The read may block on disk I/O.
     Disk,
-    /// [`RowsError::Waits`] if the rows are not in memory.
+    /// The read fails with [`RowsError::WouldBlock`] if the rows are not in memory.
     Memory,
 }
 
@@ -58,6 +62,7 @@ struct Inner {
     loaded_bytes: usize,
     /// The part of `loaded_bytes` that belongs to frames of cold rows.
     cold_bytes: usize,
+    /// The memory limit of the state.
     memory_bytes: usize,
     /// The part of `memory_bytes` that the table may not use.
     reserved_bytes: usize,
@@ -88,10 +93,12 @@ impl Inner {
     /// Marks a frame as unloaded, preferring frames that were not used recently. The caller must
     /// still trim its rows from the table.
     fn unload_next(&mut self) -> Option<Slot> {
+        // Recently used frames lose their flag, and move to the back of the queue.
         let is_used =
             |frame_index: &&Slot| self.table.take_used_flag(self.base.span(**frame_index));
         let skipped = self.loaded.iter().take(EVICTION_SKIPS_MAX).take_while(is_used).count();
         self.loaded.rotate_left(skipped);
+
         let frame_index = self.loaded.pop_front()?;
         let frame = &self.base.frames()[frame_index];
         frame.set_presence(Presence::Unloaded);
@@ -101,13 +108,15 @@ impl Inner {
     }
 }
 
-/// Returns whether a frame should be cached even before its rows are read.
+/// Returns whether a frame should stay cached even if no read uses it. That is true of all frames,
+/// except frames of a large base file that hold only one cold kind of rows.
 fn should_cache(base: &Frames, frame_index: Slot) -> bool {
     let (from, end) = base.span(frame_index);
     let has_several_kinds = end.is_none_or(|end| end.first() != from.first());
     base.raw_bytes() <= SMALL_BASE_BYTES || has_several_kinds || !is_cold(from)
 }
 
+/// Returns how many bytes a loaded frame counts towards [`COLD_BYTES_MAX`].
 fn cold_bytes(base: &Frames, frame_index: Slot) -> usize {
     if should_cache(base, frame_index) {
         0
@@ -152,21 +161,27 @@ impl Rows {
         if let Some(row) = inner.table.get(key) {
             return Ok(row.value.map(Bytes::copy_from_slice));
         }
+
+        // The table lacks the key, so the row can only be in a frame that is not loaded. The
+        // frame's key filter rules out most absent keys without a disk read.
         let may_have = |frame_index: &Slot| {
             inner.base.frames()[*frame_index].summary.keys.may_contain(hash(key))
         };
         let Some(frame_index) = inner.missing_frame(key).filter(may_have) else { return Ok(None) };
+
         let can_cache_cold = inner.cold_bytes < COLD_BYTES_MAX;
         let (base, payload) = fetch(inner, frame_index, mode)?;
         let rows = base_rows(&payload)?;
         let found = rows.binary_search_by_key(&key, |(key, _)| key).ok();
+
         if found.is_some() && can_cache_cold || should_cache(&base, frame_index) {
             drop(self.load(&base, frame_index, &rows));
         }
         Ok(found.map(|index| Bytes::copy_from_slice(rows[index].1)))
     }
 
-    /// Passes the rows with `from <= key < to` to `visitor`, in order. Removals may be included.
+    /// Passes the rows with `from <= key < to` to `visitor`, in key order. The visitor may also
+    /// receive tombstones.
     pub(super) fn visit(
         &self,
         (from, to): (&[u8], &[u8]),
@@ -174,15 +189,18 @@ impl Rows {
         mut visitor: impl FnMut(Row<'_>) -> ControlFlow<()>,
     ) -> Result<(), RowsError> {
         let mut from = from.to_vec();
+        // Each iteration visits the key range of one frame, and loads the frame if necessary.
         while *from < *to {
             let mut inner = self.0.read();
             if let Some(frame_index) = inner.missing_frame(&from) {
                 let (base, payload) = fetch(inner, frame_index, mode)?;
                 let Some(loaded) = self.load(&base, frame_index, &base_rows(&payload)?) else {
+                    // The base file was replaced during the read. Retry with the new one.
                     continue;
                 };
                 inner = RwLockWriteGuard::downgrade(loaded);
             }
+
             let frames = inner.base.frames();
             let end = frames
                 .find(&from)
@@ -191,20 +209,25 @@ impl Rows {
             if inner.table.range((&from, Some(end))).try_for_each(&mut visitor).is_break() {
                 break;
             }
+
             from = end.to_vec();
         }
         Ok(())
     }
 
-    /// Adds the rows of a frame to the table. They stay there while the caller keeps the lock.
+    /// Adds the rows of a frame to the table, and returns the write guard. The rows can't be
+    /// evicted while the caller holds the guard. Returns `None` if `base` is no longer the current
+    /// base.
     fn load(
         &self,
         base: &Arc<Frames>,
         frame_index: Slot,
         rows: &[BaseRow<'_>],
     ) -> Option<RwLockWriteGuard<'_, Inner>> {
-        // Evict enough to get back below the limit, but bound the work that one read does.
+        // Evict up to twice the frame's size. That brings the table back below its limit over time,
+        // and bounds the work of a single read.
         self.evict(2 * base.frames()[frame_index].summary.location.raw);
+
         let rows: Vec<_> = rows.iter().map(|(key, value)| Row::new(key, Some(value), 0)).collect();
         let mut inner = self.lock_if_current(base)?;
         if !base.frames()[frame_index].is_loaded() {
@@ -227,13 +250,15 @@ impl Rows {
             let Some(frame_index) = inner.unload_next() else { return };
             let base = Arc::clone(&inner.base);
             RwLockWriteGuard::unlock_fair(inner);
+
             self.trim(&base, frame_index);
             bytes = bytes.saturating_sub(base.frames()[frame_index].summary.location.raw);
         }
     }
 
-    /// Drops the rows in a frame's span that the module's two rules don't require. Releases the
-    /// lock between short steps.
+    /// Drops the tombstones in a frame's key range that the base file already reflects. If the
+    /// frame is not loaded, also drops the rows that the base file contains. Works in short steps,
+    /// and releases the lock between them.
     fn trim(&self, base: &Arc<Frames>, frame_index: Slot) {
         let (from, end) = base.span(frame_index);
         let mut next = Some(from.to_vec());
@@ -266,13 +291,17 @@ impl Rows {
         inner.cold_bytes = 0;
         inner.loaded.clear();
         drop(inner);
+
+        // If a new frame's whole key range was loaded under the old base, its rows are already in
+        // the table. It can be marked as loaded without a disk read.
         for frame_index in base
             .frames()
             .iter_from(b"")
             .filter(|frame_index| older.is_loaded(base.span(*frame_index)))
         {
             let mut inner = self.0.write();
-            // A frame that was loaded and unloaded meanwhile has lost its rows.
+            // Only `New` frames qualify. If another thread has loaded and evicted the frame since
+            // the switch, the table no longer has its rows.
             if base.frames()[frame_index].presence() == Presence::New
                 && (should_cache(&base, frame_index)
                     || inner.table.take_used_flag(base.span(frame_index)))
@@ -282,6 +311,9 @@ impl Rows {
             RwLockWriteGuard::unlock_fair(inner);
         }
         drop(older);
+
+        // Finish loading the frames that are mostly cached, and drop the rows that the table no
+        // longer needs.
         for frame_index in base.frames().iter_from(b"").take_while(|_| should_continue()) {
             if !base.frames()[frame_index].is_loaded() && should_cache(&base, frame_index) {
                 self.load_if_half_cached(frame_index)?;

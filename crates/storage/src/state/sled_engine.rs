@@ -2,15 +2,18 @@
 //! for all rows that have not changed since.
 //!
 //! Durability never depends on sled. The log, the redo files and the base files are the same as
-//! with the native engine, and the table keeps the changes since the base. So the database can be
-//! discarded at any time. Reads then use the base file, until [`State::maintain_base`] has filled a
-//! new database. Conversion, repair, erasure and the install of a received base all work this way.
+//! with the native engine, and the table keeps the changes since the base file. So the database can
+//! be discarded at any time. Reads then use the base file, until [`State::maintain_base`] has
+//! filled a new database. The node rebuilds the database in this way to switch engines, to repair
+//! corruption, to erase data, and after installing a snapshot.
+//!
+//! The *seal* is a checksum file that a clean shutdown writes. Only a sealed database is reopened.
 //!
 //! | during the step | a crash leaves | opening then |
 //! |---|---|---|
 //! | fill the database, or write a checkpoint to it | no seal | discards the database unopened |
 //! | close it, fsync it, write the seal | no seal, or a complete one | verifies a sealed one |
-//! | remove the seal, sync, open the database | the same | verifies a sealed one |
+//! | remove the seal, fsync, open sled | no seal, or a complete one | verifies a sealed one |
 //! | remove the database | some files, but no seal | removes them |
 //!
 //! Lock order: `building`, `durable`, `sled`, `layers`.
@@ -43,58 +46,64 @@ use database::Batch;
 /// sled's cache gets the state's memory limit divided by this number. sled counts the serialized
 /// size of its pages, which take several times as much memory.
 const CACHE_DIVISOR: usize = 8;
-/// Batches that one step of filling copies. No base can be built during a step.
+/// The number of batches that one maintenance step copies into a new database. It is limited
+/// because no base file can be built during a step.
 const FILL_STEP_BATCHES: usize = 16;
-/// Rows that are read under one lock while filling.
+/// The number of rows that are read per lock acquisition while a new database is being filled.
 const FILL_PAGE_ROWS: usize = 64;
 /// A key above all others: no kind of row has this first byte.
 const KEYS_END: &[u8] = &[0xff];
 /// Disk space that the database leaves for the log, in addition to the space for the next base.
 const LOG_RESERVE_BYTES: u64 = 128 << 20;
-/// Filling begins only if the disk has space for this many times the size of the rows.
+/// A new database is created only if the free disk space is at least this multiple of the rows'
+/// size.
 const SPACE_FACTOR: u64 = 4;
 /// The backoff after failures doubles at most this many times.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
-/// A database is replaced after this many steps, which is a day at one step a second. Otherwise
-/// its files could keep erased and expired rows forever.
+/// A database is rebuilt after this many maintenance steps, which is a day at one step a second.
+/// Otherwise sled's files could retain erased and expired rows forever.
 const AGE_STEPS_MAX: u32 = 86_400;
 
-/// The life cycle of a node's database.
+/// A node's sled database, if it has one, and the counters that decide when to rebuild it.
 #[derive(Default)]
 pub(super) struct SledEngine {
     database: Option<(Arc<Database>, Phase)>,
-    /// Failures since the last checkpoint whose digest matched.
+    /// The number of failures since a checkpoint last verified the database's digest. It determines
+    /// the backoff.
     failures: u32,
-    /// Steps to skip before a new database is created.
+    /// The number of maintenance steps to wait before a new database is created.
     backoff_steps: u32,
-    /// Steps since the database was opened.
+    /// The number of maintenance steps since the database was opened.
     age_steps: u32,
     is_closed: bool,
 }
 
 enum Phase {
-    /// Rows from `next_key` on have yet to be copied. Checkpoints are already written.
+    /// Existing rows are being copied into the database, and `next_key` is where copying continues.
+    /// Checkpoints already write to the database, but reads don't use it yet.
     Filling { next_key: Vec<u8> },
-    /// Reads use the database. Filling copies rows that are ahead of the last checkpoint, so only
-    /// checkpoints from the index `exact_from` on have the database's digest.
+    /// Reads use the database. The initial copy may have included writes that were newer than the
+    /// last checkpoint. So the database's digest can be verified only against checkpoints at log
+    /// index `exact_from` or later.
     Serving { exact_from: u64 },
 }
 
 impl State {
-    /// The engine that serves reads now. With [`StateEngine::Sled`], that is the native engine
-    /// while the database is being rebuilt.
+    /// Returns the engine that currently serves reads. Even if [`StateEngine::Sled`] is configured,
+    /// the native engine serves them while the sled database is being rebuilt.
     #[must_use]
     pub fn serving_engine(&self) -> StateEngine {
         if self.layers().sled().is_some() { StateEngine::Sled } else { StateEngine::Native }
     }
 
-    /// Closes the engine after the last checkpoint, so that the next start need not rebuild
-    /// anything. Reads still work afterwards. A failure is only logged.
+    /// Closes and seals the sled database, so that the next start need not rebuild it. Call this
+    /// after the final checkpoint. Reads still work afterwards. A failure is only logged.
     pub fn close(&self) {
         let mut engine = self.inner.sled.lock();
         engine.is_closed = true;
         let Some((database, Phase::Serving { .. })) = engine.database.take() else { return };
         self.inner.layers.write().set_sled(None);
+
         let digest = database.digest();
         let is_usable = database.check().is_ok();
         drop(database);
@@ -107,14 +116,16 @@ impl State {
         self.inner.options.engine == StateEngine::Sled
     }
 
-    /// Reuses the database of a clean stop if it is intact, current and wanted. Otherwise removes
-    /// it, and begins to fill a new one if the options select sled.
+    /// Reopens the database that a clean shutdown left, provided that it is intact, that it matches
+    /// the state, and that the options select sled. Otherwise removes the database, and begins to
+    /// fill a new one if the options select sled.
     pub(super) fn open_sled(&self, report: &mut OpenReport) -> Result<(), StateError> {
         let dir = self.sled_dir();
         let disk = &self.inner.location.disk;
         if !self.uses_sled() && !disk.exists(&dir).map_err(disk_error("look for", &dir))? {
             return Ok(());
         }
+
         let mut engine = self.inner.sled.lock();
         match self.reopen_database() {
             Ok(Some(database)) => {
@@ -127,6 +138,7 @@ impl State {
                 report.rebuilt = true;
             }
         }
+
         self.remove_database(&mut engine)?;
         drop(engine);
         self.maintain_sled()
@@ -147,6 +159,7 @@ impl State {
         if !self.uses_sled() {
             return Ok(());
         }
+
         let mut engine = self.inner.sled.lock();
         engine.age_steps += 1;
         let is_old = engine.age_steps >= AGE_STEPS_MAX;
@@ -157,24 +170,29 @@ impl State {
             _ => self.create_database(&mut engine),
         };
         self.discard_on_error(&mut engine, outcome);
+
         for _ in 0..FILL_STEP_BATCHES {
             self.fill_batch(&mut engine)?;
-            // Lets a waiting checkpoint go first.
+            // Release the lock briefly, so that a waiting checkpoint can run.
             parking_lot::MutexGuard::bump(&mut engine);
         }
         Ok(())
     }
 
+    /// Replaces the database with an empty one, unless the engine is closed or in backoff.
     fn create_database(&self, engine: &mut SledEngine) -> io::Result<()> {
         if engine.is_closed || engine.backoff_steps > 0 {
             engine.backoff_steps = engine.backoff_steps.saturating_sub(1);
             return Ok(());
         }
+
         self.remove_database(engine).map_err(io::Error::other)?;
         let base_bytes = self.layers().base().raw_bytes();
         let row_bytes = base_bytes + self.inner.changes_bytes.load(Ordering::Relaxed);
         self.check_sled_space(SPACE_FACTOR * row_bytes as u64)?;
+
         tracing::info!("copying the rows into sled: reads use the base file meanwhile");
+        // The digest of an empty database is 0.
         let database = Arc::new(self.open_database(0)?);
         engine.database = Some((database, Phase::Filling { next_key: Vec::new() }));
         Ok(())
@@ -185,6 +203,7 @@ impl State {
         let Some((database, Phase::Filling { next_key })) = &mut engine.database else {
             return Ok(());
         };
+
         let mut batch = Batch::default();
         let mut is_last = false;
         while !is_last && !batch.is_full() {
@@ -196,6 +215,7 @@ impl State {
             }
             page.into_iter().for_each(|(key, value)| batch.push(key, Some(value)));
         }
+
         let outcome = database.write(batch);
         if is_last && outcome.is_ok() {
             let database = Arc::clone(database);
@@ -222,7 +242,8 @@ impl State {
         self.discard_on_error(&mut engine, outcome);
     }
 
-    /// Removes the database durably, with the deleted and replaced rows that its files contain.
+    /// Removes the database durably. This also erases the old versions of rows that sled's files
+    /// may still contain.
     pub(super) fn discard_sled(&self) -> Result<(), StateError> {
         let mut engine = self.inner.sled.lock();
         if self.uses_sled() { self.remove_database(&mut engine) } else { Ok(()) }
@@ -231,8 +252,10 @@ impl State {
     fn discard_on_error(&self, engine: &mut SledEngine, outcome: io::Result<()>) {
         let Err(error) = outcome else { return };
         tracing::warn!(%error, "sled is unusable: reads use the base file until it is rebuilt");
+
         engine.backoff_steps = 1 << engine.failures.min(BACKOFF_DOUBLINGS_MAX);
         engine.failures += 1;
+
         if let Err(error) = self.remove_database(engine) {
             tracing::warn!(%error, "the sled database could not be removed yet");
         }
@@ -243,6 +266,7 @@ impl State {
         self.update_accounting();
         engine.database = None;
         engine.age_steps = 0;
+
         let dir = self.sled_dir();
         match RealDisk.remove_dir_all(&dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -256,6 +280,7 @@ impl State {
         Database::open(self.sled_dir(), self.inner.options.memory_bytes / CACHE_DIVISOR, digest)
     }
 
+    /// Fails unless the disk has `bytes` free, beyond the reserves for the log and the next base.
     fn check_sled_space(&self, bytes: u64) -> io::Result<()> {
         let reserve = self.inner.reserved_disk_bytes.load(Ordering::Acquire) + LOG_RESERVE_BYTES;
         disk::check_free_space(
@@ -265,7 +290,8 @@ impl State {
         )
     }
 
-    /// The database's directory. It is always on the real disk, because sled opens its own files.
+    /// Returns the database's directory. It is always on the real file system, because sled does
+    /// its own I/O and bypasses the `Disk` trait.
     fn sled_dir(&self) -> PathBuf {
         self.inner.location.dir.join(SLED_DIR)
     }
@@ -274,6 +300,7 @@ impl State {
 impl SledEngine {
     fn write_checkpoint(&mut self, frozen: &FrozenOverlay) -> io::Result<()> {
         let Some((database, phase)) = &self.database else { return Ok(()) };
+
         let mut batch = Batch::default();
         for (key, value) in frozen.overlay.sorted() {
             batch.push(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
@@ -282,6 +309,7 @@ impl SledEngine {
             }
         }
         database.write(batch)?;
+
         if matches!(phase, Phase::Serving { exact_from } if *exact_from <= frozen.marker.index) {
             frozen.marker.check(database.digest()).map_err(io::Error::other)?;
             self.failures = 0;
@@ -290,7 +318,7 @@ impl SledEngine {
     }
 }
 
-/// The smallest key above `key`.
+/// Returns the smallest key that sorts after `key`.
 fn key_after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }

@@ -1,9 +1,9 @@
-//! Reads rows from sled 0.34.7, where releases up to format 2 kept them. This file never
-//! writes.
+//! Reads the rows that early releases (up to format 2) stored in sled 0.34.7. This module never
+//! writes rows.
 //!
-//! sled panics on damaged files, so every call catches panics, and the binary must be built with
-//! unwinding panics. sled also hides damage: rows may be missing without an error. The layer above
-//! detects this by comparing the digest.
+//! sled panics on corrupt files, so every call catches panics, and the binary must be built with
+//! unwinding panics. sled may also lose rows without reporting an error. The import detects that by
+//! comparing the rows' digest with the marker.
 //!
 //! Trees: `rows` (key → tag ‖ value), `chunks` (key ‖ number `u32` → part), `meta` (marker).
 
@@ -16,19 +16,20 @@ use bytes::Bytes;
 use super::error::RowsError;
 use super::import::LegacyRows;
 
-/// Longest part of a value in one sled item.
+/// The maximum size of a chunk. Larger values were split into several chunks.
 const CHUNK_BYTES_MAX: usize = 8 * 1024;
-/// First byte of a row whose value follows.
+/// The tag byte of a row whose value is stored directly after the tag.
 const INLINE: u8 = 0;
-/// First byte of a row whose value is in `chunks`; its length follows, `u32` big endian.
+/// The tag byte of a row whose value is stored in the `chunks` tree. The tag is followed by the
+/// value's length, a big-endian `u32`.
 const CHUNKED: u8 = 1;
-/// A small cache, because all rows are read once, in order.
+/// The size of sled's cache. It can be small, because each row is read once, in key order.
 const CACHE_BYTES: u64 = 64 << 20;
 const MARKER_KEY: &[u8] = b"marker";
 
 /// One open sled database.
 pub(super) struct SledRows {
-    /// `None` only while it is being dropped.
+    /// `None` only while the `SledRows` is being dropped.
     trees: Option<Trees>,
 }
 
@@ -93,7 +94,7 @@ impl Drop for SledRows {
     }
 }
 
-/// Assembles a row's value.
+/// Returns a row's value, either from `item` itself or by concatenating its chunks.
 fn assemble_value(chunks: &sled::Tree, key: &[u8], item: &[u8]) -> Result<Bytes, RowsError> {
     match item.split_first() {
         Some((&INLINE, value)) => Ok(Bytes::copy_from_slice(value)),
@@ -104,8 +105,9 @@ fn assemble_value(chunks: &sled::Tree, key: &[u8], item: &[u8]) -> Result<Bytes,
                 let part = chunks.get(chunk_key(key, number))?;
                 value.extend_from_slice(&part.ok_or(RowsError::Damaged("a chunk is missing"))?);
             }
+
             if value.len() != bytes {
-                return Err(RowsError::Damaged("its chunks have another length"));
+                return Err(RowsError::Damaged("its chunks don't add up to its stored length"));
             }
             Ok(value.into())
         }
@@ -119,7 +121,7 @@ fn chunked_len(bytes: &[u8]) -> Result<usize, RowsError> {
 }
 
 fn chunk_count(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(CHUNK_BYTES_MAX)).expect("shorter than its u32 length")
+    u32::try_from(bytes.div_ceil(CHUNK_BYTES_MAX)).expect("a u32 length has a u32 chunk count")
 }
 
 fn chunk_key(key: &[u8], number: u32) -> Vec<u8> {
@@ -146,7 +148,9 @@ fn is_environment_error(error: &std::io::Error) -> bool {
         Kind::ReadOnlyFilesystem,
         Kind::OutOfMemory,
     ];
-    // sled wraps the error of its lock. The others are recognised by number (EMFILE, ENFILE).
+
+    // Two cases have no `ErrorKind`. Running out of file descriptors is recognised by its errno
+    // (ENFILE is 23, EMFILE is 24), and sled's failure to lock its file by the message.
     kinds.contains(&error.kind())
         || matches!(error.raw_os_error(), Some(23 | 24))
         || error.to_string().contains("could not acquire lock")

@@ -1,8 +1,9 @@
 //! The in-memory table (memtable): rows and removals in key order, each with its write number.
 //!
-//! It consists of small parts, which are changed in place. So a write costs at most the copy of
-//! a few parts, however large the table is. A full part shares its rows with its neighbours before
-//! it is split, which keeps the parts about five sixths full.
+//! The table is divided into parts of a few kilobytes, like the leaves of a B-tree. Parts are
+//! updated in place, so a write copies at most a few parts, however large the table is. A full part
+//! redistributes rows to its neighbours before it is split, which keeps parts about five sixths
+//! full.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,13 +16,14 @@ const PART_OVERHEAD_BYTES: usize = 144;
 const REBALANCED_PARTS: usize = 3;
 /// Maximum average size of repacked parts, which leaves space for a few more writes in each.
 const TARGET_FILL_BYTES: usize = PIECE_BYTES_MAX / 12 * 11;
-/// The maximum numbers of parts that one step of [`SortedTable::trim`] scans and repacks.
+/// The limits of one call of [`SortedTable::trim`]: it scans at most `.0` parts, and repacks at
+/// most `.1` parts.
 const TRIM_PARTS: (usize, usize) = if cfg!(test) { (3, 2) } else { (256, 8) };
 
 /// A key range: the inclusive start, and the exclusive end if it is bounded.
 pub(super) type Span<'k> = (&'k [u8], Option<&'k [u8]>);
 
-/// Rows and removals in order of key.
+/// An in-memory table of rows and tombstones, sorted by key.
 pub(super) struct SortedTable {
     /// The first part begins at the empty key. No other part is empty.
     parts: Directory<Part>,
@@ -34,12 +36,13 @@ struct Part {
     /// A lower bound on the write numbers of the rows.
     oldest: WriteNumber,
     may_have_removals: bool,
-    /// Whether a row was read recently. Repacked parts don't inherit the flag, or it would spread.
+    /// Whether one of the part's rows was read recently. Repacking clears the flag, because it
+    /// would otherwise spread to neighbouring parts whose rows were never read.
     used: AtomicBool,
 }
 
-/// Selects what [`SortedTable::trim`] drops: removals up to write `up_to`, and rows too if `rows`
-/// is set.
+/// Selects what [`SortedTable::trim`] drops. It always drops tombstones whose write number is at
+/// most `up_to`. If `rows` is true, it also drops the rows with such a write number.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TrimFilter {
     pub(super) up_to: WriteNumber,
@@ -67,7 +70,7 @@ impl Part {
         }
     }
 
-    /// The index of the first row at or after a key.
+    /// Returns the index of the first row whose key is not below `key`.
     fn seek(&self, key: &[u8]) -> usize {
         self.rows.find(key).unwrap_or_else(|index| index)
     }
@@ -102,13 +105,13 @@ impl SortedTable {
             .take_while(move |index| end.is_none_or(|end| self.parts.lower_bound(*index) < end))
     }
 
-    /// The row or removal with this key.
+    /// Returns the row or tombstone with this key, and marks its part as recently used.
     pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
         let part = &self.parts[self.find_part(key)];
         part.rows.get(key).inspect(|_| part.mark_used())
     }
 
-    /// The rows and removals of a span, in order.
+    /// Returns the rows and tombstones in a key range, in key order.
     pub(super) fn range<'s>(&'s self, span: Span<'s>) -> impl Iterator<Item = Row<'s>> {
         let rows =
             self.overlapping_parts(span).enumerate().flat_map(move |(ordinal, part_index)| {
@@ -125,7 +128,8 @@ impl SortedTable {
         self.overlapping_parts(span).take(TRIM_PARTS.0).filter(is_used).count() > 0
     }
 
-    /// Writes a row or its removal, whose number is the highest so far.
+    /// Writes a row, or a tombstone if `value` is `None`, and returns the metadata of the replaced
+    /// row. `number` must be the highest write number so far.
     pub(super) fn put(
         &mut self,
         key: &[u8],
@@ -135,12 +139,15 @@ impl SortedTable {
         let part_index = self.find_part(key);
         let row = Row::new(key, value, number);
         let part = &mut self.parts[part_index];
+
         let before = part.bytes();
         if let Ok(replaced) = part.rows.put(key, &row) {
             part.may_have_removals |= value.is_none();
             self.bytes = self.bytes - before + part.bytes();
             return replaced;
         }
+
+        // The row doesn't fit in place, so repack the part together with its neighbours.
         let replaced = part.rows.get(key).map(|old| old.replaced());
         self.merge(&[row]);
         replaced
@@ -149,6 +156,8 @@ impl SortedTable {
     /// Adds sorted rows, skipping each row for which the table has a later write.
     pub(super) fn merge(&mut self, mut rows: &[Row<'_>]) {
         while let Some(first) = rows.first() {
+            // Choose a run of adjacent parts that starts with the part of the first row. The run
+            // stops before a very large row, which would be expensive to copy.
             let mut part_indexes = self.parts.iter_from(&first.key());
             let mut run = Vec::from_iter(part_indexes.next());
             run.extend(
@@ -156,6 +165,8 @@ impl SortedTable {
                     .take(REBALANCED_PARTS - 1)
                     .take_while(|index| !self.parts[*index].has_large_row()),
             );
+
+            // Repack the run together with the new rows that fall into its key range.
             let end = self.parts.end(run[run.len() - 1]);
             let (inside, later) = rows.split_at(rows.partition_point(|row| row.is_before(end)));
             let new_parts = split(&merge_rows(&self.collect_rows(&run), inside));
@@ -164,8 +175,10 @@ impl SortedTable {
         }
     }
 
-    /// Drops rows at the beginning of a span. Returns the key at which the next step must resume.
+    /// Drops the rows that `filter` selects from the first few parts of `span`. Returns the key at
+    /// which the next call must resume, or `None` if the whole span is done.
     pub(super) fn trim(&mut self, span: Span<'_>, filter: TrimFilter) -> Option<Vec<u8>> {
+        // Find the first run of adjacent parts that may contain rows to drop.
         let mut run = Vec::new();
         let mut next = None;
         for (ordinal, part_index) in self.overlapping_parts(span).enumerate() {
@@ -181,6 +194,8 @@ impl SortedTable {
             }
             run.extend(is_affected.then_some(part_index));
         }
+
+        // Repack the run. Its outer parts may have rows outside the span, which must stay.
         let mut rows = self.collect_rows(&run);
         let [from, end] =
             [Some(span.0), span.1].map(|key| rows.partition_point(|row| row.is_before(key)));
@@ -190,6 +205,7 @@ impl SortedTable {
             let new_parts = split(&rows);
             self.replace(&run, new_parts);
         }
+
         next
     }
 
@@ -202,13 +218,17 @@ impl SortedTable {
 
     /// Replaces a run of adjacent parts. The first new part keeps the run's start key.
     fn replace(&mut self, run: &[Slot], mut new_parts: Vec<(Vec<u8>, Part)>) {
+        // The table's first part must always exist, even if it is empty.
         if new_parts.is_empty() && run[0] == Slot::default() {
             new_parts.push(Default::default());
         }
-        // Remove in reverse order, so that the remaining indexes stay valid.
+
+        // Remove the old parts in reverse order, so that the remaining indexes stay valid. If there
+        // are new parts, the first old part stays, and is overwritten below.
         for part_index in run[usize::from(!new_parts.is_empty())..].iter().rev() {
             self.bytes -= self.parts.remove(*part_index).bytes();
         }
+
         for (ordinal, (edge, part)) in new_parts.into_iter().enumerate() {
             self.bytes += part.bytes();
             match ordinal {
@@ -225,11 +245,13 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
     let mut key = Vec::new();
     for other in others {
         let key = other.key_in(&mut key);
+        // Skip the binary search if the row sorts before all remaining existing rows.
         let found = if existing.first().is_some_and(|row| row.cmp_key(key).is_le()) {
             existing.binary_search_by(|row| row.cmp_key(key))
         } else {
             Err(0)
         };
+
         let index = found.unwrap_or_else(|index| index);
         merged.extend_from_slice(&existing[..index]);
         merged.push(if found.is_ok() && existing[index].number > other.number {
@@ -239,6 +261,7 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
         });
         existing = &existing[index + usize::from(found.is_ok())..];
     }
+
     merged.extend_from_slice(existing);
     merged
 }
@@ -249,12 +272,15 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Vec::new() };
     let prefix = common_prefix(&first.key(), &last.key());
     let mut remaining: usize = rows.iter().map(|row| row.encoded_len() - prefix).sum();
+    // Spread the remaining bytes evenly over as few parts as possible.
     let target_size = |remaining: usize| remaining / remaining.div_ceil(TARGET_FILL_BYTES).max(1);
+
     let mut parts = Vec::new();
     let mut edge = Vec::new();
     let mut from = 0;
     let mut bytes = 0;
     let mut target = target_size(remaining);
+
     for (index, row) in rows.iter().enumerate() {
         bytes += row.encoded_len() - prefix;
         let next = rows.get(index + 1);
@@ -267,17 +293,21 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
             target = target_size(remaining);
         }
     }
+
     parts
 }
 
-/// Returns a short separator key between two rows. Keys between the rows are kept out of the part
-/// of a very large row, because each insert there would copy that row.
+/// Returns a short key that separates two adjacent rows, as the boundary between their parts. If
+/// either row is very large, the boundary lies right next to it. Later inserts between the rows
+/// then go to the other part, and don't have to copy the large row.
 fn separator_key(before: &Row<'_>, after: &Row<'_>) -> Vec<u8> {
     let below = before.key();
     let mut edge = after.key();
+
     if before.encoded_len() > PIECE_BYTES_MAX {
         return [&below[..], &[0]].concat();
     }
+
     if after.encoded_len() <= PIECE_BYTES_MAX {
         edge.truncate(common_prefix(&below, &edge) + 1);
     }
@@ -322,6 +352,8 @@ mod tests {
                     let replaced = sorted.put(&key, value.as_deref(), number).map(|old| old.number);
                     prop_assert_eq!(replaced, model.insert(key, (value, number)).map(|old| old.1));
                 }
+
+                // Rows from a base file have write number 0, and must not replace later writes.
                 let older = loaded.iter().map(|(key, value)| Row::new(key, value.as_deref(), 0));
                 sorted.merge(&older.collect::<Vec<_>>());
                 for (key, value) in loaded {
@@ -329,21 +361,26 @@ mod tests {
                         model.insert(key, (value, 0));
                     }
                 }
+
                 let end = end.as_deref();
                 let mut next = Some(from.clone());
                 let is_inside = |key: &[u8]| *key >= *from && end.is_none_or(|end| key < end);
                 let keys = sorted.range((&from, end)).map(|row| row.key());
                 prop_assert!(keys.eq(model.keys().filter(|key| is_inside(key)).cloned()));
+
+                // Trim the range in both the table and the model.
                 while let Some(from) = next {
                     next = sorted.trim((&from, end), TrimFilter { up_to, rows });
                 }
                 model.retain(|key, (value, number)| {
                     !is_inside(key) || *number > up_to || value.is_some() && !rows
                 });
+
                 for key in (0..600).map(|key| key.to_string().into_bytes()) {
                     let found = sorted.get(&key).map(|row| (row.value, row.number));
                     prop_assert_eq!(found, model.get(&key).map(|row| (row.0.as_deref(), row.1)));
                 }
+
                 let parts = || sorted.parts.parts();
                 prop_assert_eq!(sorted.bytes(), parts().map(Part::bytes).sum::<usize>());
                 prop_assert!(parts().skip(1).all(|part| part.rows.len() > 0));

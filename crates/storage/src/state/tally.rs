@@ -28,28 +28,36 @@ impl ChangeSize {
     }
 }
 
-/// Tracks the size of the changes per checkpoint, because a base absorbs whole checkpoints.
+/// Tracks the size of the changes since the base file. It counts each checkpoint separately, so
+/// that it can drop the checkpoints that a new base file includes.
 #[derive(Default)]
 pub(super) struct Tally {
     /// The number of the last write that the base contains.
     last_base_write: WriteNumber,
+    /// The checkpoints since the base file, oldest first, including one that is being written.
     closed: VecDeque<Checkpoint>,
+    /// The size of the writes that belong to no checkpoint yet.
     open: ChangeSize,
 }
 
-/// The size of a checkpoint's rows that have not been overwritten: as of now, as of the last
-/// freeze, and as of the last written checkpoint.
+/// The size of those rows of one checkpoint that later writes have not replaced.
 struct Checkpoint {
+    /// The number of the checkpoint's last write.
     last: WriteNumber,
+    /// The current size.
     now: ChangeSize,
+    /// The size at the moment when the most recent overlay was frozen.
     frozen: ChangeSize,
+    /// The size as of the most recent checkpoint that has reached the disk.
     written: ChangeSize,
 }
 
 impl Tally {
+    /// Counts a write, and subtracts the row that it replaced from that row's checkpoint.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>, replaced: Option<ReplacedRow>) {
         self.open =
             self.open.combine(ChangeSize::from_row(key, value.map(<[u8]>::len)), |a, b| a + b);
+
         if let Some(old) = replaced.filter(|old| old.number > self.last_base_write) {
             let index = self.closed.partition_point(|checkpoint| checkpoint.last < old.number);
             let amount =

@@ -1,13 +1,14 @@
-//! Collects recently written keys for a reader that follows the state from another thread.
+//! Collects the keys of recent writes, so that a reader on another thread can track changes to the
+//! state incrementally.
 //!
-//! The applying thread only copies the keys, and never waits for the reader. If the reader falls
-//! too far behind, the keys are dropped, and it must read everything again.
+//! The apply thread only copies the keys, and never waits for the reader. If the reader lags too
+//! far behind, the buffered keys are dropped, and the reader must rescan the whole state.
 
 /// Maximum size of the keys buffered for the reader.
 const BUFFER_BYTES_MAX: usize = 32 << 20;
 
-/// Selects the writes that the reader follows, by key and value. Returns a tag for each selected
-/// write.
+/// Decides from a write's key and value whether to report the write to the reader. Returns `None`
+/// to skip the write, or a tag that the reader receives with the key.
 pub type WriteFilter = fn(&[u8], Option<&[u8]>) -> Option<u32>;
 
 /// The keys that were written between two calls of [`super::View::touched`].
@@ -15,12 +16,13 @@ pub type WriteFilter = fn(&[u8], Option<&[u8]>) -> Option<u32>;
 pub struct TouchedKeys {
     /// The encoded keys, each preceded by its length and its tag.
     bytes: Vec<u8>,
-    /// Whether no keys are missing. If false, the reader must read everything again.
+    /// Whether the list has the keys of all selected writes. If false, the reader must rescan the
+    /// whole state.
     pub complete: bool,
 }
 
 impl TouchedKeys {
-    /// The keys and their tags, in the order of their entries. A key may occur several times.
+    /// Returns the keys and their tags, in log order. A key may occur several times.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], u32)> {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
@@ -32,7 +34,7 @@ impl TouchedKeys {
         })
     }
 
-    /// The bytes of all keys.
+    /// Returns the size of the encoded keys, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.len()
@@ -43,17 +45,19 @@ impl TouchedKeys {
         if self.bytes.len() + key.len() > BUFFER_BYTES_MAX {
             return self.drop_all();
         }
+
         self.bytes.extend_from_slice(&len.to_ne_bytes());
         self.bytes.extend_from_slice(&tag.to_ne_bytes());
         self.bytes.extend_from_slice(key);
     }
 
+    /// Drops the buffered keys, and marks the list as incomplete.
     fn drop_all(&mut self) {
         *self = Self::default();
     }
 }
 
-/// Collects the keys for the reader, once there is one.
+/// Buffers the keys of selected writes. It starts collecting when a reader first calls `take`.
 #[derive(Debug, Default)]
 pub(super) struct TouchedKeyCollector {
     filter: Option<WriteFilter>,
@@ -89,15 +93,18 @@ mod tests {
         let take = |touched: &mut TouchedKeyCollector| {
             touched.take(|key, _| (key[0] == b'a').then_some(7))
         };
+
         add(&mut touched, &[b"a0"]);
-        assert!(!take(&mut touched).complete, "nobody followed");
+        assert!(!take(&mut touched).complete, "keys are not collected before the first take");
+
         add(&mut touched, &[b"a1", b"b1"]);
         add(&mut touched, &[b"a", b"a1"]);
         let keys = take(&mut touched);
         assert!(keys.complete);
         assert_eq!(keys.iter().collect::<Vec<_>>(), [(&b"a1"[..], 7), (b"a", 7), (b"a1", 7)]);
-        assert!(take(&mut touched).iter().next().is_none(), "they were taken");
+        assert!(take(&mut touched).iter().next().is_none(), "take must empty the buffer");
 
+        // Overflow the buffer. All keys are dropped, and collecting resumes after the next take.
         let long = vec![b'a'; 60_000];
         (0..=BUFFER_BYTES_MAX / long.len()).for_each(|_| add(&mut touched, &[&long]));
         add(&mut touched, &[b"a2"]);

@@ -10,21 +10,24 @@ use super::marker::Marker;
 use super::rows::ReadMode;
 use super::touched::{TouchedKeys, WriteFilter};
 
-/// The state after the last complete entry. It holds a shared lock, which blocks the apply thread.
-/// So read a page of at most about 64 rows, then drop the view. Never create a second view on the
-/// same thread at the same time: a writer waiting between the two would deadlock both.
+/// A consistent view of the state after the last fully applied log entry.
+///
+/// A view holds a read lock, which blocks the apply thread. So read at most about 64 rows, and then
+/// drop the view. Never hold two views on one thread: if a writer starts waiting for the lock in
+/// between, the second view and the writer deadlock.
 pub struct View<'s> {
     pub(super) layers: RwLockReadGuard<'s, Layers>,
 }
 
 impl View<'_> {
-    /// Marker of the state; `None` before the first entry.
+    /// Returns the marker of the state, or `None` if no log entry has been applied yet.
     #[must_use]
     pub fn marker(&self) -> Option<&Marker> {
         self.layers.marker()
     }
 
-    /// About how many entries the expiry index has gained since the state was opened or replaced.
+    /// Returns the approximate net number of rows that were added to the expiry index since the
+    /// state was opened or replaced by a snapshot.
     #[must_use]
     pub fn expiry_growth(&self) -> i64 {
         self.layers.expiry_growth()

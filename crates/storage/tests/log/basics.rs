@@ -28,8 +28,10 @@ fn entries_and_metadata_survive_a_restart() {
     wait(|done| log.save_vote(Bytes::from("term 3"), done)).unwrap();
     log.save_committed(Bytes::from("90"));
     wait(|done| log.purge(49, Bytes::from("id 49"), done)).unwrap();
+
     let before = (log.state(), read_all(&log));
     assert_eq!((before.0.first, before.0.last), (Some(50), Some(99)));
+
     drop(log);
     disk.crash(Loss::Unsynced);
     let (log, report) = open(&disk);
@@ -53,10 +55,12 @@ fn first_entry_of_a_new_log_may_have_any_index() {
 fn gaps_and_overlaps_are_refused_without_harm() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 3)).unwrap();
+
     for bad_index in [2, 4] {
         let refused = append(&log, bad_index, &entries(bad_index, 1));
         assert!(matches!(refused, Err(LogError::Gap { expected: 3, got }) if got == bad_index));
     }
+
     append(&log, 3, &entries(3, 1)).unwrap();
     assert_eq!(read_all(&log).len(), 4);
 }
@@ -66,6 +70,7 @@ fn entry_that_fits_no_segment_is_refused_without_harm() {
     let (log, _) = open(&MemDisk::new());
     let refused = append(&log, 0, &[Bytes::from(vec![1; 4096])]);
     assert!(matches!(refused, Err(LogError::TooLarge { bytes: 4096, bytes_max: 2944 })));
+
     for index in 0..4 {
         append(&log, index, &[Bytes::from(vec![1; 2944])]).unwrap();
     }
@@ -81,6 +86,7 @@ fn ranges_are_clipped_and_inverted_ones_are_empty() {
         let found = log.read(from, to, usize::MAX).unwrap();
         found.into_iter().map(|(index, _)| index).collect::<Vec<_>>()
     };
+
     assert_eq!(indexes(0, 12), [10, 11]);
     assert_eq!(indexes(58, u64::MAX), [58, 59]);
     assert_eq!(indexes(10, 60), (10..60).collect::<Vec<_>>());
@@ -93,12 +99,15 @@ fn ranges_are_clipped_and_inverted_ones_are_empty() {
 fn read_respects_byte_limit_but_returns_at_least_one_entry() {
     let disk = MemDisk::new();
     drop(append(&open(&disk).0, 0, &entries(0, 60)));
+
     for options in [small_options(), LogOptions { cache_bytes: 1 << 20, ..small_options() }] {
         // The first round reads from the files, the second partly or wholly from the cache.
         let (log, _) = open_with(&disk, options).unwrap();
         let next = log.state().last.unwrap() + 1;
         append(&log, next, &entries(next, 30)).unwrap();
+
         for from in 0..next + 30 {
+            // Each entry has 100 bytes.
             for (bytes_max, entries_max) in [(0, 1), (99, 1), (100, 1), (250, 2), (1000, 10)] {
                 let found = log.read(from, u64::MAX, bytes_max).unwrap();
                 assert_eq!(
@@ -119,16 +128,20 @@ fn entries_replaced_after_truncation_survive_a_restart() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     append(&log, 0, &entries(0, 80)).unwrap();
+
     wait(|done| log.truncate_from(20, done)).unwrap();
     assert_eq!(log.state().last, Some(19));
     assert!(log.read(20, 80, 1000).unwrap().is_empty());
+
     let new: Vec<_> = (20..70).map(|index| entry(index, 1, 90)).collect();
     append(&log, 20, &new).unwrap();
     wait(|done| log.truncate_from(69, done)).unwrap();
+
     let expected: Vec<_> = entries(0, 20).into_iter().chain(new).take(69).collect();
     let found =
         |log: &RaftLog| read_all(log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>();
     assert_eq!(found(&log), expected);
+
     drop(log);
     assert_eq!(found(&open(&disk).0), expected);
 }
@@ -141,9 +154,11 @@ fn purge_removes_whole_segments_and_preserves_the_vote() {
     append(&log, 0, &entries(0, 200)).unwrap();
     let before = segments(&disk).len();
     assert!(before > 5);
+
     wait(|done| log.purge(150, Bytes::from("id 150"), done)).unwrap();
     assert!(segments(&disk).len() < before - 3);
     assert_eq!(log.stats().segments, segments(&disk).len());
+
     drop(log);
     let (log, _) = open(&disk);
     assert_eq!(log.state().vote.as_deref(), Some(&b"term 1"[..]));
@@ -156,15 +171,18 @@ fn purge_beyond_the_end_advances_the_next_index() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     append(&log, 0, &entries(0, 100)).unwrap();
+
     wait(|done| log.purge(1000, Bytes::from("snapshot"), done)).unwrap();
     assert_eq!((log.state().first, log.state().last), (None, None));
     assert!(matches!(append(&log, 100, &entries(100, 1)), Err(LogError::Gap { .. })));
     append(&log, 1001, &entries(1001, 50)).unwrap();
-    // A stale purge has no effect.
+
+    // A purge below the already purged index has no effect.
     wait(|done| log.purge(500, Bytes::from("old"), done)).unwrap();
     let before = (log.state(), read_all(&log));
     assert_eq!(before.0.first, Some(1001));
     assert_eq!(before.0.purged, Some((1000, Bytes::from("snapshot"))));
+
     drop(log);
     let (log, _) = open(&disk);
     assert_eq!((log.state(), read_all(&log)), before);
@@ -191,6 +209,7 @@ fn memory_for_entries_is_bounded() {
 fn group_commit_calls_callbacks_in_order() {
     let disk = MemDisk::new();
     let (log, _) = open_with(&disk, threaded_options()).unwrap();
+
     let called = Arc::new(AtomicU64::new(0));
     for index in 0..2000 {
         let called = Arc::clone(&called);
@@ -201,13 +220,16 @@ fn group_commit_calls_callbacks_in_order() {
         log.append(index, vec![entry(index, 0, 20)], Box::new(done));
         assert_eq!(log.read(index, index + 1, 0).unwrap(), [(index, entry(index, 0, 20))]);
     }
+
     log.wait_synced(1999).unwrap();
     log.shutdown();
     assert_eq!(called.load(Ordering::SeqCst), 2000);
     assert_eq!(log.stats().entries, 2000);
     assert!(log.stats().syncs <= 2000 + log.stats().segments as u64);
+
     assert!(matches!(append(&log, 2000, &entries(2000, 1)), Err(LogError::Closed)));
     assert!(matches!(log.wait_synced(2000), Err(LogError::Absent { index: 2000 })));
+
     disk.crash(Loss::Unsynced);
     let (log, report) = open(&disk);
     assert_eq!(read_all(&log).len(), 2000);
@@ -228,6 +250,9 @@ fn one_batch_takes_one_fsync() {
 fn last_clone_may_be_dropped_by_a_callback() {
     let disk = MemDisk::new();
     let (log, _) = open_with(&disk, threaded_options()).unwrap();
+
+    // The barrier holds the callback back until this thread has dropped its handle. So the last
+    // handle is dropped on the flusher thread.
     let (sender, receiver) = std::sync::mpsc::channel();
     let clone = log.clone();
     let gate = Arc::new(std::sync::Barrier::new(2));
@@ -237,6 +262,7 @@ fn last_clone_may_be_dropped_by_a_callback() {
         drop(clone);
         sender.send(outcome).unwrap();
     });
+
     log.append(0, entries(0, 1), done);
     drop(log);
     gate.wait();
@@ -249,14 +275,17 @@ fn works_on_the_real_disk() {
     let path = dir.path().join("log");
     let options = LogOptions { segment_bytes: 16 << 10, ..threaded_options() };
     let (log, _) = RaftLog::open(Arc::new(RealDisk), &path, options.clone()).unwrap();
+
     append(&log, 0, &entries(0, 1000)).unwrap();
     wait(|done| log.purge(900, Bytes::from("900"), done)).unwrap();
     let before = (log.state(), read_all(&log));
     log.shutdown();
+
     let (log, report) = RaftLog::open(Arc::new(RealDisk), &path, options).unwrap();
     assert_eq!((log.state(), read_all(&log)), before);
     assert!(report.marked && report.segments < 3, "{report:?}");
-    // The purged segments are gone, and the next segment is or is being preallocated.
+
+    // The purged segments are gone. The count allows for one preallocated segment.
     log.shutdown();
     assert!(RealDisk.list(&path).unwrap().len() <= 3);
 }

@@ -1,4 +1,4 @@
-//! Power cuts at every call to the disk, with every kind of loss.
+//! Cuts the power at every disk call of the log, and loses none, some or all of the unsynced data.
 
 use jeton_storage::disk::{Loss, MemDisk};
 use jeton_storage::log::{LogError, LogOptions};
@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use super::model::{History, Step, step};
 use super::{open, open_with, scale_iterations, small_options};
 
-/// Runs the steps until the disk stops, then crashes and checks the recovered log. Returns whether
-/// the disk stopped.
+/// Runs `steps` on a disk that stops after `calls` calls. Then simulates a crash, and checks the
+/// recovered log against `history`. Returns whether the disk stopped before the run was over.
 fn run(
     disk: &MemDisk,
     history: &mut History,
@@ -26,8 +26,10 @@ fn run(
         }
         drop(log);
     }
+
     let stopped = disk.stopped();
     disk.crash(loss);
+
     let (log, report) = open_with(disk, small_options())?;
     history.check_recovered(&log);
     drop(log);
@@ -70,17 +72,19 @@ pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
             let mut history = History::default();
             let stopped = run(&disk, &mut history, &all_operations(), calls, loss)
                 .unwrap_or_else(|error| panic!("{loss:?} at call {calls}: {error}"));
+
             // The recovered log must be fully usable: first for a batch that needs a new segment,
             // then for all operations.
             let more = [Step::Append(4, 700)];
             run(&disk, &mut history, &more, 1000, Loss::Unsynced).unwrap();
             run(&disk, &mut history, &all_operations(), 1000, Loss::Unsynced).unwrap();
+
             if !stopped {
                 break;
             }
             calls += 1;
         }
-        assert!(calls > 50, "the tour makes only {calls} calls");
+        assert!(calls > 50, "the workload makes only {calls} disk calls");
     }
 }
 
@@ -95,20 +99,24 @@ pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
         for step in &all_operations()[..6] {
             history.step(&log, step).unwrap();
         }
+
         // Cut the power between a large batch's write and its fsync, then at each call of the
         // recovery.
         disk.stop_after(1);
         assert!(history.step(&log, &Step::Append(5, 400)).is_err());
         disk.crash(Loss::Some(seed));
         drop(log);
+
         for calls in 0..8 {
             disk.stop_after(calls);
             let opened = open_with(&disk, options.clone());
             torn += u32::from(opened.is_ok_and(|(_, report)| report.torn.is_some()));
             disk.crash(Loss::Some(seed + calls));
         }
+
         history.check_recovered(&open(&disk).0);
     }
+
     assert!(u64::from(torn) > scale_iterations(20), "only {torn} torn tails");
 }
 

@@ -12,7 +12,8 @@ use super::{
     append, dir, entries, entry, open, open_with, read_all, segments, small_options, wait,
 };
 
-/// A log of a few segments with every kind of record; its last batch has three entries.
+/// Creates a log of a few segments that contains every kind of record. Its last batch consists of
+/// the entries 25 to 27.
 fn sample_log(disk: &MemDisk) -> RaftLog {
     let (log, _) = open(disk);
     wait(|done| log.save_vote(Bytes::from("term 1"), done)).unwrap();
@@ -24,7 +25,8 @@ fn sample_log(disk: &MemDisk) -> RaftLog {
     wait(|done| log.purge(3, Bytes::from("id 3"), done)).unwrap();
     wait(|done| log.save_vote(Bytes::from("term 2"), done)).unwrap();
     append(&log, 25, &entries(25, 3)).unwrap();
-    // Encrypted records are a little longer.
+
+    // Encrypted records are a little longer, so they may need a third segment.
     assert!((2..=3).contains(&segments(disk).len()));
     log
 }
@@ -35,6 +37,7 @@ fn observe(log: &RaftLog) -> LogContents {
     (log.state(), read_all(log))
 }
 
+/// Returns the length of a segment without its trailing zeros.
 fn used_len(content: &[u8]) -> usize {
     content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
@@ -50,8 +53,9 @@ fn files(disk: &MemDisk) -> BTreeMap<PathBuf, Vec<u8>> {
     files.map(|path| (path.clone(), disk.content(&path).unwrap())).collect()
 }
 
-/// Opens the log after a bit flip. A refusal must name a location at or before the flip, and must
-/// not modify any file.
+/// Opens the log after `bit` of `file` was flipped. Returns the log and whether recovery truncated
+/// a torn tail, or `None` if the log was refused as corrupt. Asserts that a refusal reports a
+/// location at or before the flipped bit, and modifies no file.
 fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bool)> {
     let before = files(disk);
     match open_with(disk, small_options()) {
@@ -71,6 +75,7 @@ fn every_bit_flip_is_refused_or_loses_no_data() {
     let original = MemDisk::new();
     let before = observe(&sample_log(&original));
     original.crash(Loss::Nothing);
+
     let mut refused = 0;
     let mut cut = 0;
     for file in segments(&original) {
@@ -85,8 +90,9 @@ fn every_bit_flip_is_refused_or_loses_no_data() {
             cut += u32::from(torn);
         }
     }
+
     assert!(refused > 30_000, "only {refused} flips were refused");
-    assert!(cut > 200, "only {cut} flips were cut off and reported");
+    assert!(cut > 200, "only {cut} flips were reported as a torn tail");
 }
 
 #[test]
@@ -94,15 +100,19 @@ fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
     let original = MemDisk::new();
     let log = sample_log(&original);
     let before = observe(&log);
-    // The power goes before the log could be shut down.
+
+    // Cut the power before a shutdown can write the sync mark, the record which proves that the
+    // last batch was fsynced.
     original.crash(Loss::Unsynced);
     drop(log);
     let report = open(&original.fork()).1;
     assert!(!report.marked && report.torn.is_none());
+
     let last_batch = 25;
     let mut refused = 0;
     let mut cut = 0;
-    // Skip the first segment: a used segment follows it, so the sync mark is irrelevant there.
+    // Skip the first segment. A later segment is in use, so corruption in the first can't be
+    // mistaken for a torn tail, with or without a sync mark.
     for file in segments(&original).split_off(1) {
         for bit in bits_to_flip(&original.content(&file).unwrap()) {
             let disk = original.fork();
@@ -111,6 +121,7 @@ fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
                 refused += 1;
                 continue;
             };
+
             let after = observe(&log);
             let same = before.1.starts_with(&after.1) && before.0.vote == after.0.vote;
             assert!(same, "bit {bit} of {} changed something", file.display());
@@ -119,6 +130,7 @@ fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
             cut += u32::from(after != before);
         }
     }
+
     assert!(refused > 5000 && cut > 2000, "{refused} refused, {cut} cut");
 }
 
@@ -129,6 +141,8 @@ pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
     original.crash(Loss::Unsynced);
     let file = segments(&original).pop().unwrap();
     let start = used_len(&original.content(&file).unwrap());
+
+    // Append the batch that will be torn. It occupies the bytes from `start` to `end`.
     let (log, _) = open(&original);
     let synced = observe(&log);
     append(&log, 28, &entries(28, 4)).unwrap();
@@ -137,9 +151,10 @@ pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
     original.crash(Loss::Unsynced);
     let content = original.content(&file).unwrap();
     let end = used_len(&content);
+
     let mut torn = 0;
     for len in start..=end {
-        // Truncate, with and without garbage after the cut.
+        // Tear the batch after `len` bytes, followed either by zeros or by garbage.
         for garbage in [0, 0xa5] {
             let disk = original.fork();
             disk.damage(&file, |bytes| {
@@ -147,6 +162,7 @@ pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
                 bytes[len..].fill(0);
                 bytes[len..behind].fill(garbage);
             });
+
             let (log, report) = open(&disk);
             let found = observe(&log);
             assert!(found.1.starts_with(&synced.1) && whole.1.starts_with(&found.1), "{len}");
@@ -155,7 +171,8 @@ pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
                 assert_eq!(cut.file, file);
                 torn += 1;
             }
-            // The log continues from there, and the next start has nothing left to cut.
+
+            // The recovered log accepts appends, and the next start finds no torn tail.
             let next = found.0.last.unwrap() + 1;
             append(&log, next, &[entry(next, 5, 10)]).unwrap();
             drop(log);
@@ -163,6 +180,7 @@ pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
             assert_eq!((log.state().last, report.torn), (Some(next), None));
         }
     }
+
     assert!(torn > (end - start) * 3 / 2, "{torn} of {}", end - start);
 }
 
@@ -174,6 +192,7 @@ pub fn lost_files_are_noticed() {
     drop(log);
     let files = segments(&original);
     assert!(files.len() > 4);
+
     for lost in &files {
         let disk = original.fork();
         disk.remove(lost).unwrap();
@@ -193,11 +212,13 @@ pub fn shortened_swapped_and_emptied_files_are_noticed() {
     append(&log, 0, &entries(0, 150)).unwrap();
     drop(log);
     let files = segments(&original);
+
     let refused = |change: &dyn Fn(&MemDisk)| {
         let disk = original.fork();
         change(&disk);
         matches!(open_with(&disk, small_options()), Err(LogError::Damaged { .. }))
     };
+
     for file in &files {
         for len in [0, 63, 64, 100, 4095] {
             assert!(refused(&|disk| disk.damage(file, |bytes| bytes.truncate(len))));
@@ -205,6 +226,7 @@ pub fn shortened_swapped_and_emptied_files_are_noticed() {
         assert!(refused(&|disk| disk.damage(file, |bytes| bytes.push(0))));
         assert!(refused(&|disk| disk.damage(file, |bytes| bytes.fill(0))));
     }
+
     let other = original.content(&files[1]).unwrap();
     assert!(refused(&|disk| disk.damage(&files[2], |bytes| bytes.clone_from(&other))));
 }
@@ -218,9 +240,11 @@ fn intact_segment_from_another_log_is_detected() {
         let entries: Vec<_> = (0..150).map(|index| entry(index, time, 100)).collect();
         append(&log, 0, &entries).unwrap();
     }
+
     let file = &segments(&ours)[2];
     let foreign = theirs.content(file).unwrap();
     ours.damage(file, |bytes| bytes.clone_from(&foreign));
+
     let error = open_with(&ours, small_options()).unwrap_err();
     assert!(matches!(&error, LogError::Damaged { file: named, offset: 64, .. } if named == file));
     assert!(error.to_string().contains("does not follow"), "{error}");
@@ -231,10 +255,12 @@ fn newer_format_is_distinguished_from_damage() {
     let disk = MemDisk::new();
     drop(open(&disk));
     disk.damage(&segments(&disk)[0], |bytes| {
+        // Byte 8 of the segment header holds the format, and bytes 60 to 63 hold the header's CRC.
         bytes[8] = 3;
         let crc = crc32fast::hash(&bytes[..60]).to_le_bytes();
         bytes[60..64].copy_from_slice(&crc);
     });
+
     let error = open_with(&disk, small_options()).unwrap_err();
     assert!(matches!(error, LogError::NewerFormat { found: 3, known: 2, .. }), "{error}");
 }
@@ -244,12 +270,15 @@ fn corruption_in_an_open_log_fails_the_read() {
     let disk = MemDisk::new();
     let (log, _) = open_with(&disk, LogOptions { cache_bytes: 0, ..small_options() }).unwrap();
     append(&log, 0, &entries(0, 10)).unwrap();
+
     let file = dir().join("log-0000000000000001");
     let content = disk.content(&file).unwrap();
     let entry_offset = content.windows(7).position(|bytes| bytes == b"entry 4").unwrap();
     disk.flip_bit(&file, entry_offset as u64 * 8);
+
     assert_eq!(log.read(0, 4, usize::MAX).unwrap().len(), 4);
     let error = log.read(4, 5, usize::MAX).unwrap_err();
+    // The error points to the record's header, 32 bytes before the entry.
     let expected = entry_offset as u64 - 32;
     assert!(
         matches!(&error, LogError::Damaged { file: named, offset, .. }
@@ -268,6 +297,7 @@ fn first_released_format_still_opens() {
     let bytes = hex::decode(&digits).unwrap();
     file.write_at(&bytes, 0).unwrap();
     file.set_len(4096).unwrap();
+
     let (log, report) = open(&disk);
     assert!(report.marked);
     assert_eq!(log.state().vote.as_deref(), Some(&b"term 9"[..]));
@@ -281,6 +311,7 @@ fn written_bytes_match_the_first_released_format() {
     let golden = include_str!("format-1.hex");
     let today = MemDisk::new();
     let (log, _) = open(&today);
+
     wait(|done| log.save_vote(Bytes::from("term 9"), done)).unwrap();
     append(&log, 5, &["five", "six", "7"].map(Bytes::from)).unwrap();
     wait(|done| log.truncate_from(7, done)).unwrap();
@@ -288,7 +319,8 @@ fn written_bytes_match_the_first_released_format() {
     append(&log, 7, &[Bytes::from("seven")]).unwrap();
     wait(|done| log.purge(5, Bytes::from("id 5"), done)).unwrap();
     log.shutdown();
+
     let written = today.content(&segments(&today)[0]).unwrap();
     let lines: Vec<_> = written[..used_len(&written)].chunks(32).map(hex::encode).collect();
-    assert_eq!(lines.join("\n"), golden.trim(), "bytes that outlive the process have changed");
+    assert_eq!(lines.join("\n"), golden.trim(), "the on-disk format has changed");
 }

@@ -1,4 +1,4 @@
-//! Disks that fail to sync, fill up, or refuse to write.
+//! Tests the log on disks that fail to fsync, run out of space, or fail to write.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use super::{
 
 /// Polls until `condition` holds. Panics after about two minutes.
 fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    // Nothing is ever sent on this channel, so `recv_timeout` acts as a sleep.
     let (_sender, never) = mpsc::channel::<()>();
     for _ in 0..60_000 {
         if condition() {
@@ -32,8 +33,11 @@ fn failed_fsync_is_fatal_and_never_retried() {
         let prepared = if options.inline { 1 } else { 2 };
         wait_until("the next segment is ready", || segments(&disk).len() == prepared);
         append(&log, 0, &entries(0, 5)).unwrap();
+
         disk.fail_syncs(true);
         assert!(matches!(append(&log, 5, &entries(5, 5)), Err(LogError::Sync { .. })));
+
+        // Even after the disk has recovered, the log fails every write and issues no more fsyncs.
         disk.fail_syncs(false);
         let syncs = disk.syncs();
         let error = append(&log, 10, &entries(10, 1)).unwrap_err();
@@ -44,6 +48,7 @@ fn failed_fsync_is_fatal_and_never_retried() {
         log.wait_synced(4).unwrap();
         log.shutdown();
         assert_eq!(disk.syncs(), syncs);
+
         disk.crash(Loss::Unsynced);
         let (log, _) = open(&disk);
         assert_eq!(read_all(&log).len(), 5);
@@ -53,25 +58,32 @@ fn failed_fsync_is_fatal_and_never_retried() {
 /// After a failed fsync, the next process may read data from the page cache that is not on disk.
 #[test]
 fn data_recovered_after_a_failed_fsync_is_made_durable() {
-    // From a batch that fits to one that needs more segments.
+    // The batches range from fitting into the current segment to needing several new segments.
     for (count, len) in [(1, 10), (5, 100), (5, 900), (12, 900)] {
         let disk = MemDisk::new();
         let (log, _) = open(&disk);
         append(&log, 0, &entries(0, 20)).unwrap();
+
+        // Fail the fsync of a vote, and kill the process. The page cache survives.
         disk.fail_syncs(true);
         wait(|done| log.save_vote("term".into(), done)).unwrap_err();
         drop(log);
         disk.crash(Loss::Nothing);
+
+        // After a restart, fail the fsync of a batch of entries in the same way.
         let (log, _) = open(&disk);
         disk.fail_syncs(true);
         let more = (20..20 + count).map(|index| entry(index, 1, len)).collect::<Vec<_>>();
         append(&log, 20, &more).unwrap_err();
         drop(log);
         disk.crash(Loss::Nothing);
+
+        // Whatever the next start recovers must also survive a power cut.
         let (log, _) = open(&disk);
         let state = log.state();
         let found = read_all(&log);
         assert_eq!(state.vote.as_deref(), Some(b"term".as_slice()));
+
         drop(log);
         disk.crash(Loss::Unsynced);
         let (log, _) = open(&disk);
@@ -87,24 +99,31 @@ fn failed_truncation_of_a_torn_batch_is_repeated_at_next_start() {
         let disk = MemDisk::new();
         let (log, _) = open_with(&disk, options.clone()).unwrap();
         append(&log, 0, &entries(0, 3)).unwrap();
+
+        // Tear a batch by cutting the power between its write and its fsync.
         disk.stop_after(1);
         let large = |time| (3..7).map(|index| entry(index, time, 600)).collect::<Vec<_>>();
         append(&log, 3, &large(1)).unwrap_err();
         drop(log);
         disk.crash(Loss::Some(seed));
+
         // The fsync of the intact records succeeds, but the fsync of the truncation fails.
         disk.fail_syncs_after(1);
         torn += u32::from(open_with(&disk, options.clone()).is_err());
         disk.crash(Loss::Nothing);
+
         let (log, _) = open_with(&disk, options.clone()).unwrap();
         let next = log.state().last.unwrap() + 1;
-        // The new entry is exactly as long as the truncated entry.
+        // The new entry is exactly as long as the truncated entry. If the truncation were not
+        // durable, stale records would follow it at a record boundary.
         append(&log, next, &[entry(next, 2, 600)]).unwrap();
         disk.crash(Loss::Unsynced);
         drop(log);
+
         let (log, _) = open_with(&disk, options.clone()).unwrap();
         assert_eq!(log.state().last, Some(next), "seed {seed}");
     }
+
     assert!(torn > 50, "only {torn} torn tails");
 }
 
@@ -115,6 +134,7 @@ fn everything_queued_behind_a_failed_sync_fails_in_order() {
     let options = LogOptions { segment_bytes: 64 << 10, ..threaded_options() };
     let (log, _) = open_with(&disk, options).unwrap();
     disk.fail_syncs(true);
+
     let (sender, receiver) = mpsc::channel();
     for index in 0..100 {
         let sender = sender.clone();
@@ -122,10 +142,13 @@ fn everything_queued_behind_a_failed_sync_fails_in_order() {
         log.append(index, entries(index, 1), Box::new(done));
     }
     drop(sender);
+
     let mut outcomes: Vec<_> = receiver.iter().collect();
     assert_eq!(outcomes.len(), 100);
     assert!(outcomes.iter().all(|(_, outcome)| matches!(outcome, Err(LogError::Sync { .. }))));
-    // Calls after the failure complete at once, while the flusher completes the queued calls.
+
+    // The callbacks may run out of order: an append after the failure fails at once, while the
+    // flusher thread is still failing the queued appends.
     outcomes.sort_by_key(|(index, _)| *index);
     assert!(outcomes.iter().map(|(index, _)| *index).eq(0..100));
     assert_eq!(log.stats().entries, 0);
@@ -144,6 +167,7 @@ fn full_disk_is_a_clear_error_and_opens_again_without_loss() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     disk.limit(Some(disk.used()));
+
     let mut acknowledged = 0;
     let error = loop {
         match append(&log, acknowledged, &entries(acknowledged, 1)) {
@@ -151,15 +175,18 @@ fn full_disk_is_a_clear_error_and_opens_again_without_loss() {
             Err(error) => break error,
         }
     };
-    assert!(acknowledged > 20, "a segment's worth of room was there: {acknowledged}");
+
+    assert!(acknowledged > 20, "too few entries fit the preallocated segment: {acknowledged}");
     assert!(error.to_string().contains("free some disk space"), "{error}");
     assert!(matches!(append(&log, acknowledged, &entries(0, 1)), Err(LogError::Full { .. })));
     assert_eq!(read_all(&log)[..acknowledged as usize].len(), acknowledged as usize);
     drop(log);
-    // Starting on a full disk works, and reading too.
+
+    // The log can be opened and read while the disk is still full.
     let (log, _) = open(&disk);
     assert_eq!(log.state().last, Some(acknowledged - 1));
     assert_eq!(read_all(&log).len(), acknowledged as usize);
+
     disk.limit(None);
     append(&log, acknowledged, &entries(acknowledged, 50)).unwrap();
 }
@@ -170,19 +197,23 @@ fn full_disk_blocks_writes_until_space_is_freed() {
     let (log, _) = open_with(&disk, threaded_options()).unwrap();
     wait_until("the next segment is ready", || disk.used() == 2 * 4096);
     disk.limit(Some(disk.used()));
+
     let (sender, receiver) = mpsc::channel();
     for index in 0..100 {
         let sender = sender.clone();
         let done = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
         log.append(index, entries(index, 1), Box::new(done));
     }
-    wait_until("the log notices", || log.stats().full);
+
+    wait_until("the log reports a full disk", || log.stats().full);
     assert!(receiver.try_iter().count() < 100);
-    assert_eq!(read_all(&log).len(), 100, "reads go on");
+    assert_eq!(read_all(&log).len(), 100, "reads must work on a full disk");
+
     disk.limit(None);
     log.wait_synced(99).unwrap();
-    wait_until("the log notices that, too", || !log.stats().full);
+    wait_until("the log detects the free space", || !log.stats().full);
     append(&log, 100, &entries(100, 1)).unwrap();
+
     drop(log);
     assert_eq!(open(&disk).0.state().last, Some(100));
 }
@@ -196,15 +227,18 @@ fn full_copy_on_write_disk_blocks_writes() {
     append(&log, 0, &entries(0, 1)).unwrap();
     wait_until("the next segment is ready", || disk.used() == 2 * 4096);
     disk.limit(Some(disk.used()));
+
     let (sender, receiver) = mpsc::channel();
     let done = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
     log.append(1, entries(1, 1), Box::new(done));
-    wait_until("the log notices", || log.stats().full);
-    assert!(receiver.try_recv().is_err(), "nothing is acknowledged");
+    wait_until("the log reports a full disk", || log.stats().full);
+    assert!(receiver.try_recv().is_err(), "the write was acknowledged on a full disk");
+
     disk.limit(None);
     receiver.recv().unwrap().unwrap();
-    wait_until("the log notices that, too", || !log.stats().full);
+    wait_until("the log detects the free space", || !log.stats().full);
     append(&log, 2, &entries(2, 1)).unwrap();
+
     disk.crash(Loss::Unsynced);
     drop(log);
     assert_eq!(read_all(&open(&disk).0), (0..3).zip(entries(0, 3)).collect::<Vec<_>>());
@@ -216,10 +250,12 @@ fn shutdown_does_not_wait_for_disk_space() {
     let (log, _) = open_with(&disk, threaded_options()).unwrap();
     wait_until("the next segment is ready", || disk.used() == 2 * 4096);
     disk.limit(Some(disk.used()));
+
     let (sender, receiver) = mpsc::channel();
     let done = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
     log.append(0, entries(0, 100), Box::new(done));
-    wait_until("the log notices", || log.stats().full);
+    wait_until("the log reports a full disk", || log.stats().full);
+
     log.shutdown();
     assert!(matches!(receiver.recv().unwrap(), Err(LogError::Full { .. })));
 }
@@ -229,6 +265,7 @@ fn failed_write_is_fatal() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     append(&log, 0, &entries(0, 1)).unwrap();
+
     disk.stop_after(0);
     assert!(matches!(
         append(&log, 1, &entries(1, 1)),
@@ -247,19 +284,23 @@ fn unwritten_entries_are_readable_without_a_cache() {
     let (log, _) = open_with(&disk, options).unwrap();
     wait_until("the next segment is ready", || disk.used() == 2 * 4096);
     disk.limit(Some(disk.used()));
+
+    // The full disk blocks the flusher, so most of these entries exist only in memory.
     for index in 0..200 {
         log.append(index, entries(index, 1), Box::new(|_| {}));
     }
-    wait_until("the log waits for room", || log.stats().full && log.stats().remaining_bytes < 600);
+    wait_until("the log is full", || log.stats().full && log.stats().remaining_bytes < 600);
+
     log.truncate_from(150, Box::new(|_| {}));
     log.append(150, entries(150, 20), Box::new(|_| {}));
     assert_eq!(
         read_all(&log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>(),
         entries(0, 170)
     );
+
     disk.limit(None);
     log.wait_synced(169).unwrap();
-    wait_until("memory is given back", || log.stats().cache_bytes == 0);
+    wait_until("the cache is empty", || log.stats().cache_bytes == 0);
     assert_eq!(
         read_all(&log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>(),
         entries(0, 170)
@@ -271,11 +312,13 @@ fn panicking_callback_closes_the_log_without_hanging() {
     let disk = MemDisk::new();
     let (log, _) = open_with(&disk, threaded_options()).unwrap();
     log.append(0, entries(0, 1), Box::new(|_| panic!("on purpose")));
+
     wait_until("the log is closed", || {
         let (sender, receiver) = mpsc::channel();
         let done = move |outcome: Result<(), LogError>| drop(sender.send(outcome));
         log.save_vote("term".into(), Box::new(done));
-        // Callbacks of the batch that is unwound are dropped, later ones are called.
+        // A callback in the same batch as the panic is dropped without being called, so retry.
+        // Later callbacks receive `Closed`.
         matches!(receiver.recv(), Ok(Err(LogError::Closed)))
     });
     log.shutdown();

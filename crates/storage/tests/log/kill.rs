@@ -1,4 +1,5 @@
-//! kill -9 of a process that writes: whatever the log reported as durable must be there.
+//! Kills a process with SIGKILL while it writes to the log. Every write that the log acknowledged
+//! as durable must survive.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -27,17 +28,20 @@ fn open(dir: &Path) -> (DataDir, RaftLog) {
     (data, log)
 }
 
-/// Writes to the log until it is killed.
+/// Writes to the log until the parent kills the process. Reports each acknowledged write to the
+/// parent as a line on stdout.
 #[test]
 #[ignore = "not a test: the process that another test starts and kills"]
 fn child_process() {
     let dir = std::env::var(DIR_ENV_VAR).unwrap();
     let round: u64 = std::env::var(ROUND_ENV_VAR).unwrap().parse().unwrap();
     let (_data, log) = open(&PathBuf::from(dir));
+
     let print_line = |line: String| {
         // One write per line, so that a kill can tear only the last line.
         std::io::stdout().write_all(line.as_bytes()).unwrap();
     };
+
     let pending = Arc::new(AtomicU64::new(0));
     let on_durable = |line: String| {
         let pending = Arc::clone(&pending);
@@ -48,14 +52,19 @@ fn child_process() {
             pending.fetch_sub(1, Ordering::SeqCst);
         })
     };
+
     let state = log.state();
     let mut next = state.last.or(state.purged.map(|(index, _)| index)).map_or(0, |last| last + 1);
     for step in 0u64.. {
-        // Announce a truncation or purge in advance, once no acknowledgement is pending.
+        // Steps 11 and 31 of each cycle remove entries. They are reported before they run, because
+        // the kill may come before their callback. All pending acknowledgements must be printed
+        // first, so that the parent sees the events in order.
         let drops = matches!(step % 37, 11 | 31);
         while pending.load(Ordering::SeqCst) > if drops { 0 } else { 20 } {
             std::thread::yield_now();
         }
+
+        // A number that is unique to this write, and that grows across rounds.
         let time = round << 32 | step;
         match step % 37 {
             5 => {
@@ -85,15 +94,18 @@ fn child_process() {
 /// The writes that the log has reported to the child as durable.
 #[derive(Default)]
 struct AcknowledgedWrites {
+    /// The version of the entry at each log index.
     entries: BTreeMap<u64, u64>,
     vote: u64,
 }
 
 impl AcknowledgedWrites {
+    /// Applies one line of the child's output. Returns whether the line was a valid report.
     fn record_line(&mut self, line: &str) -> bool {
         let words: Vec<_> = line.split(' ').collect();
         let numbers: Option<Vec<u64>> =
             words.iter().skip(1).map(|word| word.parse().ok()).collect();
+
         match (words.first(), numbers.as_deref()) {
             (Some(&"entries"), Some(&[first, count, time])) => {
                 self.entries.extend((first..first + count).map(|index| (index, time)));
@@ -114,6 +126,7 @@ fn kill_9_loses_nothing_that_was_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
     let mut acknowledged = AcknowledgedWrites::default();
     let mut total = 0;
+
     for round in 1..=12u64 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "log::kill::child_process", "--ignored", "--nocapture"])
@@ -123,27 +136,34 @@ fn kill_9_loses_nothing_that_was_acknowledged() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
+
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut received = 0;
-        // Different every round; the exact moment is up to the scheduler.
+        // Kill the child after a different number of reports in each round. The exact moment
+        // depends on the scheduler.
         while received < 17 * round * round % 401 + round {
             let line = lines.next().expect("the child writes until it is killed").unwrap();
             received += u64::from(acknowledged.record_line(&line));
         }
         child.kill().unwrap();
         child.wait().unwrap();
+
+        // Read the reports that are still in the pipe.
         for line in lines {
             received += u64::from(acknowledged.record_line(&line.unwrap()));
         }
         total += received;
+
         let (_data, log) = open(dir.path());
         let found: BTreeMap<_, _> = read_all(&log).into_iter().collect();
         for (index, time) in &acknowledged.entries {
             assert_eq!(found.get(index), Some(&entry(*index, *time, 150)), "round {round}");
         }
+
         let vote = log.state().vote.map(|vote| String::from_utf8(vote.to_vec()).unwrap());
         let vote: u64 = vote.map_or(0, |vote| vote.parse().unwrap());
         assert!(vote >= acknowledged.vote, "round {round}: vote {vote}, not {}", acknowledged.vote);
     }
+
     assert!(total > 1000, "only {total} acknowledgements");
 }

@@ -17,7 +17,7 @@ pub enum Step {
     Committed,
     /// Truncates up to this number of uncommitted entries.
     Truncate(u64),
-    /// Purges up to this distance past the first entry.
+    /// Purges all entries up to the index of the first entry plus this number.
     Purge(u64),
 }
 
@@ -31,7 +31,8 @@ pub fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The expected contents of a log. The committed index is tracked separately, because it may lag.
+/// The expected contents of a log. It excludes the committed index, because a crash may lose the
+/// latest updates of that index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Model {
     entries: BTreeMap<u64, Bytes>,
@@ -40,11 +41,12 @@ pub struct Model {
     vote: Option<Bytes>,
 }
 
-/// A model and all the states that the log may be found in after a crash.
+/// The model of a log, and all states to which the log may validly recover after a crash.
 #[derive(Debug, Default)]
 pub struct History {
     current: Model,
-    /// The state after each record since the last acknowledgement.
+    /// The valid outcomes of a crash: the last acknowledged state, and the state after each later
+    /// record. Empty if all writes were acknowledged.
     possible: Vec<Model>,
     committed: u64,
     time: u64,
@@ -57,6 +59,7 @@ impl History {
         if self.possible.is_empty() {
             self.possible.push(self.current.clone());
         }
+
         let outcome = match *step {
             Step::Append(count, len) => {
                 let first = self.current.next;
@@ -100,6 +103,8 @@ impl History {
                 wait(|done| log.purge(upto, id, done))
             }
         };
+
+        // Once the log has acknowledged the step, only the current state is valid after a crash.
         self.possible.push(self.current.clone());
         outcome.inspect(|()| self.possible.clear())
     }
@@ -110,11 +115,13 @@ impl History {
         let current = [self.current.clone()];
         let possible = if self.possible.is_empty() { &current[..] } else { &self.possible };
         assert!(possible.contains(&found), "{found:#?}\nis none of\n{possible:#?}");
+
         if let Some(committed) = log.state().committed {
             let committed = u64::from_le_bytes(committed[..].try_into().unwrap());
             assert!(committed <= self.committed);
             assert!(committed <= found.next, "committed before {committed}: {found:?}");
         }
+
         self.committed = self.committed.min(found.next);
         self.current = found;
         self.possible.clear();
@@ -131,6 +138,7 @@ fn observe(log: &RaftLog) -> Model {
     let entries = read_all(log);
     assert_eq!(state.first, entries.first().map(|(index, _)| *index));
     assert_eq!(state.last, entries.last().map(|(index, _)| *index));
+
     let after_purge = state.purged.as_ref().map_or(0, |(index, _)| index + 1);
     Model {
         next: state.last.map_or(after_purge, |last| last + 1),

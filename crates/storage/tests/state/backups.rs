@@ -15,11 +15,13 @@ use super::world::{DIR, Log, World, synced};
 const BACKUP_PATH: &str = "/state/taken";
 type Rows = Vec<(Bytes, Bytes)>;
 
+/// The backup filter of these tests: omits the secret row, and truncates other values to 3 bytes.
 fn strip(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     Ok((key != b"\x60secret").then(|| value.slice(..value.len().min(3))))
 }
 
-/// Writes a backup of `rows` rows to [`BACKUP_PATH`]. Returns the machine and the expected rows.
+/// Writes a backup of `rows` rows to [`BACKUP_PATH`]. Returns the test environment, and the rows
+/// that the backup must contain.
 fn create_backup(rows: u32, bytes: usize) -> (World, Rows) {
     let mut log = Log::default();
     let row = |index: u32| {
@@ -28,18 +30,21 @@ fn create_backup(rows: u32, bytes: usize) -> (World, Rows) {
     };
     let secret = (b"\x60secret".to_vec(), Some(vec![1]));
     log.push((0..rows).map(row).chain([secret]).collect());
+
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
     state.checkpoint(&synced).unwrap();
     let base = state.build_base().unwrap().unwrap();
+
     let path = Path::new(DIR).join("outgoing-0.tmp");
     let header = |_: &_, rows: u64| Ok::<_, StateError>(format!("{rows} rows").into());
     let (file, len) = write_backup(&world.disk, &base.path, &path, &strip, &header).unwrap();
-    assert!(!world.disk.exists(&path).unwrap(), "its name is gone");
+    assert!(!world.disk.exists(&path).unwrap(), "the temporary file must be unlinked");
     let content = file.read_all().unwrap();
     assert_eq!(content.len() as u64, len);
     overwrite_backup(&world, &content);
+
     let expected = log.rows(1).into_iter().filter_map(|(key, value)| {
         Some((Bytes::from(key.clone()), strip(&key, &value.into()).unwrap()?))
     });
@@ -74,18 +79,22 @@ fn read(world: &World) -> Result<Rows, StateError> {
 fn backup_contains_filtered_rows_and_converts_back_to_a_base() {
     let (world, expected) = create_backup(1_000, 900);
     assert_eq!(read(&world).unwrap(), expected);
+
     let reader = open(&world, Path::new(BACKUP_PATH)).unwrap();
     let mut marker = reader.marker().clone();
     assert_eq!(marker.opaque, "1000 rows");
     let sum = expected.iter().fold(0_u128, |sum, (k, v)| sum.wrapping_add(row_digest(k, v)));
-    assert_eq!(marker.rows, sum, "the digest is that of what is left");
+    assert_eq!(marker.rows, sum, "the digest must cover the filtered rows");
+
     marker.index = 1;
     let base = Path::new(DIR).join("incoming-new");
     convert_backup_to_base(&world.disk, reader, &base, &marker).unwrap();
     assert_eq!(BaseReader::verify(&world.disk, &base).unwrap(), 1_000);
+
     // A base is not accepted as a backup, nor a backup as a base.
     assert!(open(&world, &base).is_err());
     assert!(BaseReader::open(&world.disk, Path::new(BACKUP_PATH)).is_err());
+
     publish_backup(&world.disk, Path::new(BACKUP_PATH), &Path::new(DIR).join("named")).unwrap();
     assert!(world.files().contains(&"named".to_owned()));
 }
@@ -100,16 +109,18 @@ fn every_bit_flip_and_truncation_is_reported_with_its_offset() {
         }
         other => panic!("{what}: {other:?}"),
     };
+
     for offset in 0..intact.len() {
         let mut flipped = intact.clone();
         flipped[offset] ^= 1 << (offset % 8);
         overwrite_backup(&world, &flipped);
         check(&format!("byte {offset}"));
         overwrite_backup(&world, &intact[..offset]);
-        check(&format!("cut at {offset}"));
+        check(&format!("truncated at {offset}"));
     }
+
     overwrite_backup(&world, &[&intact[..], &[0]].concat());
-    check("grown");
+    check("one byte appended");
 }
 
 #[test]
@@ -117,6 +128,9 @@ fn missing_or_reordered_frames_are_detected() {
     // `strip` truncates values to 3 bytes, so filling several frames takes many rows.
     let (world, _) = create_backup(60_000, 3);
     let intact = content(&world);
+
+    // Find the offset of each frame. The first frame starts at byte 14. A frame's 13-byte header
+    // holds the payload length in bytes 1 to 4.
     let mut starts = vec![14];
     loop {
         let offset = starts[starts.len() - 1];
@@ -124,17 +138,20 @@ fn missing_or_reordered_frames_are_detected() {
         let stored = u32::from_be_bytes(head[1..5].try_into().unwrap()) as usize;
         starts.push(offset + 13 + stored);
     }
-    assert_eq!(starts.last(), Some(&intact.len()), "that is how frames are");
+
+    assert_eq!(starts.last(), Some(&intact.len()), "the frames must cover the whole file");
     let frames = starts.len() - 1;
-    assert!(frames >= 5, "a head, rows, rows, rows, an end: {frames}");
+    assert!(frames >= 5, "expected a head, three row frames and an end: {frames}");
+
     for frame in 0..frames {
         let from = starts[frame];
         let to = starts[frame + 1];
         overwrite_backup(&world, &[&intact[..from], &intact[to..]].concat());
         assert!(read(&world).is_err(), "frame {frame} is missing");
         overwrite_backup(&world, &intact[..to]);
-        assert_eq!(read(&world).is_ok(), frame + 1 == frames, "cut behind frame {frame}");
+        assert_eq!(read(&world).is_ok(), frame + 1 == frames, "truncated after frame {frame}");
     }
+
     let middle = &intact[starts[2]..starts[3]];
     let exchanged =
         [&intact[..starts[1]], middle, &intact[starts[1]..starts[2]], &intact[starts[3]..]]
@@ -147,24 +164,30 @@ fn missing_or_reordered_frames_are_detected() {
 /// Returns the error message.
 fn read_with_bad_frame(frame: &[u8], raw: u32) -> String {
     let (world, _) = create_backup(1, 1);
+
+    // Build a frame header with a valid CRC. Kind 2 is a frame of rows.
     let mut head = [&[2][..], &(frame.len() as u32).to_be_bytes(), &raw.to_be_bytes()].concat();
     let crc = crc32fast::hash(&[&head[..], frame].concat());
     head.extend_from_slice(&crc.to_be_bytes());
+
     let intact = content(&world);
     // Keep the file's magic, version and head frame.
     let head_len = 13 + u32::from_be_bytes(intact[15..19].try_into().unwrap()) as usize;
     overwrite_backup(&world, &[&intact[..14 + head_len], &head, frame].concat());
-    let Err(StateError::Damaged { reason, .. }) = read(&world) else { panic!("it was taken") };
+
+    let Err(StateError::Damaged { reason, .. }) = read(&world) else { panic!("the frame was not reported as corrupt") };
     reason
 }
 
 #[test]
 fn oversized_key_is_refused() {
+    // Encode a row with a key of 40,000 bytes and an empty value.
     let mut frame = 40_000_u32.to_be_bytes().to_vec();
     frame.extend_from_slice(&[0x50; 40_000]);
     frame.extend_from_slice(&[1, 0, 0, 0, 0]);
+
     let reason = read_with_bad_frame(&frame, 0);
-    assert!(reason.contains("longer than any may be"), "{reason}");
+    assert!(reason.contains("exceeds the maximum length"), "{reason}");
 }
 
 #[test]

@@ -38,6 +38,8 @@ fn run_workload_steps(
             outcome.purged = state.build_base()?.unwrap().marker.index;
         }
     }
+
+    // The node falls behind after entry 7, and installs a snapshot at index 10.
     log.apply(state, 7)?;
     let file = state.incoming_path(10);
     if super::model::receive(world, received, &file).is_err() {
@@ -47,11 +49,13 @@ fn run_workload_steps(
     assert_eq!(installed, log.marker(10));
     outcome.purged = 10;
     outcome.durable = 10;
+
     log.apply(state, 11)?;
     outcome.durable = state.checkpoint(&synced)?.unwrap().index;
     Ok(())
 }
 
+/// Returns a log of 11 entries, and another node's base file at index 10.
 fn history() -> (Log, Vec<u8>) {
     let mut log = Log::default();
     let key = |first: u8, number: u64| vec![first, u8::try_from(number % 4).unwrap()];
@@ -63,6 +67,7 @@ fn history() -> (Log, Vec<u8>) {
             (b"\x60large".to_vec(), Some(vec![u8::try_from(number).unwrap(); 20_000])),
         ]
     };
+
     for number in 1..=10 {
         log.push(entry(number));
     }
@@ -77,10 +82,11 @@ pub fn a_crash_at_any_call_of_the_disk_loses_nothing() {
     let (log, received) = history();
     let crashes: u32 =
         (0..scale_iterations(8)).map(|seed| crash_at_each_call(seed.into(), &log, &received)).sum();
-    assert!(crashes > scale_iterations(500), "{crashes} crashes are too few to mean something");
+    assert!(crashes > scale_iterations(500), "only {crashes} crashes were tested");
 }
 
-/// The process is killed first, then the power fails. The log may be purged in between.
+/// After a kill, recovery may use files that are only in the page cache. It must make them durable,
+/// because the node may purge its log before the power fails.
 #[test]
 pub fn recovered_state_survives_a_later_power_cut() {
     let (log, received) = history();
@@ -90,17 +96,22 @@ pub fn recovered_state_survives_a_later_power_cut() {
         world.disk.stop_after(calls);
         let outcome = run_workload(&world, &state, &log, &received);
         drop(state);
+
         world.disk.crash(Loss::Nothing);
         let (_, found) = world.open().unwrap();
+
         world.disk.crash(Loss::Unsynced);
         let (_, again) = world.open().unwrap();
         assert_eq!(found.applied, again.applied, "killed at call {calls}");
+
         if outcome.result.is_ok() {
             break;
         }
     }
 }
 
+/// Tests every combination of a crash during the workload and a second crash during the recovery.
+/// Returns the number of combinations.
 fn crash_at_each_call(seed: u64, log: &Log, received: &[u8]) -> u32 {
     let mut crashes = 0;
     for calls in 0.. {
@@ -113,6 +124,7 @@ fn crash_at_each_call(seed: u64, log: &Log, received: &[u8]) -> u32 {
             drop(state);
             completed = outcome.result.is_ok();
             world.crash(seed << 32 | (calls * 1_000 + second));
+
             // The recovery is interrupted as well, at each of its own steps.
             world.disk.stop_after(second);
             let interrupted = world.open();
@@ -126,20 +138,26 @@ fn crash_at_each_call(seed: u64, log: &Log, received: &[u8]) -> u32 {
                 applied >= outcome.purged && applied >= outcome.durable,
                 "crash at {calls} and {second}: {report:?}"
             );
+
             let base = state.base().map_or(0, |base| base.marker.index);
-            assert!(base <= applied, "a base ahead of the state is installed");
-            // This node never had the entries before an installed base.
+            assert!(base <= applied, "the base file is ahead of the state");
+            // The node never applied entries 8 to 10, so it can reach index 10 only through the
+            // snapshot.
             assert!(applied < 10 || base >= 10, "crash at {calls} and {second}: {report:?}");
             log.compare(&state);
+
+            // The recovered state must be able to catch up, and to survive another crash.
             log.replay(&state).unwrap();
             log.compare(&state);
             state.checkpoint(&synced).unwrap();
             drop(state);
             world.crash(0);
+
             let (state, report) = world.open().unwrap();
             assert_eq!(report.applied, Some(log.marker(11)));
             assert!(!report.rebuilt, "crash at {calls} and {second}: {report:?}");
             log.compare(&state);
+
             crashes += 1;
             if recovery_completed {
                 break;
@@ -160,12 +178,14 @@ fn install_does_not_reread_the_received_base() {
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
+
     let file = state.incoming_path(10);
     super::model::receive(&world, &received, &file).unwrap();
     drop(state.receive(&file).unwrap());
     let ready = state.receive(&file).unwrap();
     assert_eq!(*ready.marker(), log.marker(10));
-    // A caller that read the file now would get an error.
+
+    // Zero the file, so that the install would fail if it read the file again.
     world.disk.damage(&file, |content| content.fill(0));
     assert_eq!(state.install_received(ready).unwrap(), log.marker(10));
 }
@@ -176,8 +196,10 @@ fn a_failed_sync_stops_the_store() {
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
+
     world.disk.fail_syncs(true);
     assert!(state.checkpoint(&synced).is_err());
+
     world.disk.fail_syncs(false);
     assert!(matches!(state.checkpoint(&synced), Err(StateError::Stopped(_))));
     assert!(matches!(state.begin(), Err(StateError::Stopped(_))));
@@ -190,11 +212,13 @@ fn the_state_on_disk_is_never_ahead_of_the_log() {
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
+
     let refused = state.checkpoint(&|index| {
         assert_eq!(index, 1);
         Err("the log's disk is gone".into())
     });
     assert!(matches!(refused, Err(StateError::Log { index: 1, .. })));
+
     drop(state);
     world.crash(1);
     assert_eq!(world.open().unwrap().1.applied, None);
@@ -206,13 +230,17 @@ fn checkpoint_and_base_build_recover_from_a_full_disk() {
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
+
     let used = world.disk.used();
     world.disk.limit(Some(used + 100));
     assert!(state.checkpoint(&synced).unwrap_err().is_disk_full());
-    assert_eq!(world.disk.used(), used, "what could not be finished takes no room");
+    assert_eq!(world.disk.used(), used, "a failed checkpoint must free its partial file");
+
     log.apply(&state, 2).unwrap();
     log.compare(&state);
     assert!(state.checkpoint(&synced).unwrap_err().is_disk_full());
+
+    // With free space, the first checkpoint writes the overlay that was frozen at entry 1.
     world.disk.limit(None);
     assert_eq!(state.checkpoint(&synced).unwrap(), Some(log.marker(1)));
     assert_eq!(state.checkpoint(&synced).unwrap(), Some(log.marker(2)));
@@ -242,6 +270,7 @@ fn base_build_on_a_full_disk_removes_the_older_base() {
     let mut log = Log::default();
     let world = World::default();
     let (state, _) = world.open().unwrap();
+
     for seed in 1..=3 {
         let index = log.push(random_rows(200, seed));
         log.apply(&state, index).unwrap();
@@ -250,11 +279,13 @@ fn base_build_on_a_full_disk_removes_the_older_base() {
             state.build_base().unwrap();
         }
     }
+
     world.disk.limit(Some(world.disk.used() + 10_000));
     assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(3));
     log.compare(&state);
     let names = world.files();
     assert!(!names.contains(&"base-00000000000000000001".to_owned()), "{names:?}");
+
     // If removing the older base wouldn't free enough space, all files are retained.
     let index = log.push(random_rows(600, 4));
     world.disk.limit(None);
@@ -264,6 +295,7 @@ fn base_build_on_a_full_disk_removes_the_older_base() {
     let before = world.files();
     assert!(state.build_base().unwrap_err().is_disk_full());
     assert_eq!(world.files(), before);
+
     drop(state);
     world.crash(1);
     let (state, report) = world.open().unwrap();

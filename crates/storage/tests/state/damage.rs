@@ -50,6 +50,7 @@ fn last_two_bases_and_the_redo_files_between_them_are_retained() {
     let (world, state) = world(&log, &[2, 3, 4]);
     assert_eq!(file_indexes(&world, "base-"), [3, 4]);
     assert_eq!(file_indexes(&world, "redo-"), [4]);
+
     drop(state);
     let (state, report) = world.open().unwrap();
     assert_eq!((report.applied, report.findings), (Some(log.marker(4)), vec![]));
@@ -65,16 +66,20 @@ pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
         drop(state);
         let path = file(&intact, "base-");
         let bits = intact.disk.content(&path).unwrap().len() as u64 * 8;
+
         for bit in (0..bits).step_by(bit_step()) {
             let (world, state) = world(&log, bases);
             drop(state);
             world.disk.flip_bit(&path, bit);
             assert!(BaseReader::verify(&*world.state_disk(), &path).is_err(), "bit {bit}");
+
             let (state, report) = world.open().unwrap();
             assert!(report.rebuilt);
             assert!(matches!(report.findings[..], [Finding::BaseDamaged { index: 3, .. }]));
             assert_eq!(report.applied, Some(log.marker(4)), "bit {bit}");
             log.compare(&state);
+
+            // After the next base file, a restart finds no corruption.
             log.apply(&state, 5).unwrap();
             state.checkpoint(&synced).unwrap();
             assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(5));
@@ -97,10 +102,12 @@ fn damaged_or_missing_redo_file_fails_base_build_until_restart() {
         } else {
             world.disk.flip_bit(&path, world.disk.content(&path).unwrap().len() as u64 * 8 - 400)
         }
+
         let error = state.build_base().unwrap_err().to_string();
         assert!(error.contains(path.to_str().unwrap()), "{error}");
         assert!(state.check().is_err());
         drop(state);
+
         let (state, report) = world.open().unwrap();
         assert_eq!(report.applied, Some(log.marker(index - 1)));
         log.replay(&state).unwrap();
@@ -118,7 +125,8 @@ fn open_fails_with_advice_if_all_bases_are_damaged() {
     for index in file_indexes(&world, "base-") {
         world.disk.flip_bit(&file(&world, &format!("base-{index:020}")), 999);
     }
-    let Err(lost) = world.open() else { panic!("it was not noticed") };
+
+    let Err(lost) = world.open() else { panic!("the corruption was not detected") };
     assert!(matches!(lost, StateError::Lost { .. }), "{lost}");
     assert!(lost.to_string().contains("add it again as a new node"), "{lost}");
 }
@@ -130,16 +138,20 @@ pub fn reading_a_corrupt_frame_returns_an_error() {
     // Reopen to empty the cache, so that the rows are read from the base on demand.
     drop(state);
     let (state, _) = world.open().unwrap();
+
     let path = file(&world, "base-");
     let bits = world.disk.content(&path).unwrap().len() as u64 * 8;
-    // In the middle of its only frame of rows.
+    // Flip a bit in the middle of the file's only frame of rows.
     world.disk.flip_bit(&path, bits * 3 / 4);
     assert!(state.view().get(&[0x50, 1]).is_err());
     assert!(state.view().scan(b"\x50", b"\x60", 9).is_err());
+
+    // Maintenance rechecks the frame and stops the store. A restart then rebuilds the state.
     assert!(state.base_needs_maintenance() && state.maintain_base().is_err());
     let stopped = state.check().unwrap_err().to_string();
     assert!(stopped.contains(path.to_str().unwrap()), "{stopped}");
     drop(state);
+
     let (state, report) = world.open().unwrap();
     assert!(report.rebuilt);
     assert_eq!(report.applied, Some(log.marker(4)));
@@ -158,6 +170,7 @@ pub fn every_flipped_bit_of_a_redo_is_noticed() {
             let (world, state) = world(&log, &[2]);
             drop(state);
             world.disk.flip_bit(&path, bit);
+
             let (state, report) = world.open().unwrap();
             assert_eq!(report.applied, Some(log.marker(recovered)), "bit {bit}");
             let found = match report.findings[..] {
@@ -166,6 +179,7 @@ pub fn every_flipped_bit_of_a_redo_is_noticed() {
             };
             assert!(found, "bit {bit}: {report:?}");
             log.compare(&state);
+
             // The replayed entries are checkpointed again, and the damaged file doesn't interfere.
             log.replay(&state).unwrap();
             state.checkpoint(&synced).unwrap();
@@ -184,6 +198,8 @@ fn a_damaged_base_is_not_installed() {
     log.apply(&state, 5).unwrap();
     state.checkpoint(&synced).unwrap();
     let base = other.disk.content(&state.build_base().unwrap().unwrap().path).unwrap();
+
+    // Try every bit flip, every truncation, and two kinds of trailing bytes.
     let damages = (0..base.len() * 8)
         .map(|bit| {
             let mut damaged = base.clone();
@@ -192,6 +208,7 @@ fn a_damaged_base_is_not_installed() {
         })
         .chain((0..base.len()).map(|len| base[..len].to_vec()))
         .chain([[base.as_slice(), &[0]].concat(), [base.as_slice(), &base].concat()]);
+
     let (world, state) = world(&log, &[2]);
     for damaged in damages {
         let file = state.incoming_path(5);
@@ -199,6 +216,8 @@ fn a_damaged_base_is_not_installed() {
         assert!(state.install(&file).is_err());
         assert_eq!(state.marker(), Some(log.marker(4)));
     }
+
+    // The failed installs have left the state usable.
     log.compare(&state);
     log.apply(&state, 5).unwrap();
     state.checkpoint(&synced).unwrap();
@@ -213,6 +232,7 @@ fn a_base_that_is_not_ahead_is_refused() {
     let log = log();
     let (other, state) = world(&log, &[4]);
     let base = other.disk.content(&state.base().unwrap().path).unwrap();
+
     let (world, state) = world(&log, &[]);
     let file = state.incoming_path(4);
     super::model::receive(&world, &base, &file).unwrap();
@@ -226,22 +246,28 @@ fn installed_base_without_a_fallback_triggers_a_new_base() {
     let log = log();
     let (other, state) = world(&log, &[4]);
     let base = other.disk.content(&state.base().unwrap().path).unwrap();
+
     let world = World::default();
     let (state, _) = world.open().unwrap();
     let file = state.incoming_path(4);
     super::model::receive(&world, &base, &file).unwrap();
     state.install(&file).unwrap();
-    assert!(!state.wants_base(), "nothing has changed since");
+    assert!(!state.wants_base(), "no base is needed before the next write");
+
+    // The installed file is the only copy of its rows, so the node asks for a second base file.
     log.apply(&state, 5).unwrap();
     assert!(state.wants_base());
     state.checkpoint(&synced).unwrap();
     drop(state);
+
     // The need for a new base survives a restart.
     let (state, _) = world.open().unwrap();
     assert!(state.wants_base());
     state.build_base().unwrap().unwrap();
     assert!(!state.wants_base());
     drop(state);
+
+    // If the new base file is corrupt, the installed one now serves as the fallback.
     world.disk.flip_bit(&base_file(&world, 5), 999);
     let (state, report) = world.open().unwrap();
     assert_eq!(report.applied, Some(log.marker(5)));

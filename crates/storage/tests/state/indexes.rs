@@ -11,7 +11,8 @@ fn key(number: u8) -> Vec<u8> {
     vec![0x50, number]
 }
 
-/// Rows for several frames, and entries that change some of them.
+/// Returns a log whose first entry writes enough rows for several frames. Three more entries remove
+/// some of those rows, and change pinned rows.
 fn log(filler: u8) -> Log {
     let mut log = Log::default();
     log.push((0..40).map(|number| (key(number), Some(vec![filler; 1_000]))).collect());
@@ -59,12 +60,16 @@ pub fn a_start_uses_the_index_and_checks_the_base_later() {
     let log = log(1);
     let world = populated_world(&log);
     assert_eq!(world.files().iter().filter(|name| name.starts_with("index-")).count(), 1);
+
+    // The report has no row count, which shows that the index file was used.
     let (state, report) = open(&world);
     assert_eq!(report, OpenReport { applied: Some(log.marker(4)), ..OpenReport::default() });
     log.compare(&state);
+
     assert!(state.base_needs_maintenance());
     state.maintain_base().unwrap();
     assert!(!state.base_needs_maintenance());
+
     assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(4));
     log.compare(&state);
 }
@@ -80,6 +85,7 @@ pub fn a_power_cut_at_any_call_loses_at_most_the_index() {
         let durable = state.checkpointed();
         drop(state);
         world.crash(calls);
+
         let (state, report) = open(&world);
         assert!(state.checkpointed() >= durable && report.findings.is_empty(), "call {calls}");
         log.compare(&state);
@@ -93,16 +99,22 @@ pub fn a_power_cut_at_any_call_loses_at_most_the_index() {
 fn corrupt_or_mismatched_index_file_is_replaced() {
     let log = log(1);
     let world = populated_world(&log);
+
+    // A row count shows that the whole base file was read. Maintenance then writes a new index
+    // file.
     let check = || {
         let (state, report) = open(&world);
         assert_eq!((report.applied, report.rows), (Some(log.marker(4)), Some(38)));
         log.compare(&state);
         state.maintain_base().unwrap();
     };
+
     for bit in (0..file_bits(&world, "index")).step_by(7) {
         world.disk.flip_bit(&path("index"), bit);
         check();
     }
+
+    // An intact index file of a different base file must be ignored, too.
     let foreign = populated_world(&self::log(2)).disk.content(&path("index")).unwrap();
     world.disk.damage(&path("index"), |content| *content = foreign.clone());
     check();
@@ -111,24 +123,30 @@ fn corrupt_or_mismatched_index_file_is_replaced() {
 #[test]
 fn base_corruption_found_at_run_time_is_repaired_at_next_start() {
     let log = log(1);
+
+    // Each of these operations must detect corruption that the startup has missed.
     let detectors: [fn(&State) -> bool; 4] = [
         |state| state.maintain_base().is_err() && state.begin().is_err(),
         |state| state.view().scan(&key(0), &key(99), 99).is_err(),
         |state| state.build_base().is_err(),
         |state| state.remove_older_files().is_err(),
     ];
+
     let mut found_later = 0;
     for bit in (0..file_bits(&populated_world(&log), "base")).step_by(13) {
         let world = populated_world(&log);
         world.disk.flip_bit(&path("base"), bit);
+
         let (mut state, mut report) = open(&world);
         if !report.rebuilt {
             assert!(detectors[found_later % detectors.len()](&state), "bit {bit}");
             found_later += 1;
             (state, report) = open(&world);
         }
+
         assert_eq!((report.rebuilt, report.applied), (true, Some(log.marker(4))), "bit {bit}");
         log.compare(&state);
     }
+
     assert!(found_later > 30, "{found_later}");
 }

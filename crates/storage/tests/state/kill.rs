@@ -1,5 +1,5 @@
-//! Real processes on the real disk, killed at any moment: in the middle of checkpoints,
-//! bases and installs. More rounds with `JETON_KILL_ROUNDS=200`.
+//! Kills real processes that use the real disk at random moments: during checkpoints, base builds
+//! and snapshot installs. Set `JETON_KILL_ROUNDS=200` to run more rounds.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -44,12 +44,15 @@ impl History {
         history
     }
 
+    /// Generates the next entry, applies it to the expected rows, and returns it.
     pub fn step(&mut self) -> Entry {
         self.index += 1;
         let mut random = SmallRng::seed_from_u64(self.index);
         let mut entry = Entry::new();
+
         for _ in 0..8 {
             let number = random.random_range(0..KEY_COUNT);
+            // One key in twenty belongs to a pinned row (kind 0x10).
             let first = if number.is_multiple_of(20) { 0x10_u8 } else { 0x50 };
             let key = [[first].as_slice(), &number.to_be_bytes()].concat();
             let len = if random.random_ratio(1, 50) { 20_000 } else { 300 };
@@ -60,6 +63,7 @@ impl History {
             });
             entry.push((key, value));
         }
+
         for (key, value) in &entry {
             if let Some(old) = self.rows.remove(key) {
                 self.digest = self.digest.wrapping_sub(row_digest(key, &old));
@@ -69,6 +73,7 @@ impl History {
                 self.rows.insert(key.clone(), value.clone());
             }
         }
+
         entry
     }
 
@@ -93,11 +98,12 @@ impl History {
         if self.index > 0 {
             assert_eq!(view.marker(), Some(&self.marker()));
         }
+
         let found = view.scan(&[0], &[0xff], usize::MAX).unwrap();
         assert_eq!(found.len(), self.rows.len());
         for ((key, value), (expected_key, expected)) in found.iter().zip(&self.rows) {
             assert_eq!(key, expected_key);
-            assert!(value == expected, "another value under {key:?}");
+            assert!(value == expected, "unexpected value for key {key:?}");
             assert!(view.get(key).unwrap().unwrap() == *expected);
         }
     }
@@ -119,12 +125,14 @@ fn child_process() {
     let (state, report) = open(Path::new(&dir));
     let applied = report.applied.map_or(0, |marker| marker.index);
     println!("\nopened {applied}");
+
     let mut history = History::at_index(applied);
     if let Some(base) = std::env::var_os(INSTALL_ENV_VAR) {
         let installed = state.install(Path::new(&base)).unwrap();
         println!("installed {}", installed.index);
         history = History::at_index(installed.index);
     }
+
     let _checkpointer = Checkpointer::start(
         &state,
         Arc::new(|index| {
@@ -133,6 +141,7 @@ fn child_process() {
         }),
     )
     .unwrap();
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
             loop {
@@ -149,9 +158,10 @@ fn child_process() {
 }
 
 struct ChildProgress {
-    /// The last base that was acknowledged.
+    /// The log index of the last base file that the child reported as built or installed.
     base: u64,
-    /// The last checkpoint that was followed by another.
+    /// The log index of the last checkpoint that is known to be complete. The child reports only
+    /// the start of each checkpoint, so this is the second to last that it reported.
     checkpoint: u64,
 }
 
@@ -166,13 +176,14 @@ fn start(dir: &Path, install: Option<&Path>) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-/// Waits until the child has printed `lines` lines that begin with `word`, then kills it after
-/// `delay`.
+/// Waits until the child has printed `lines` lines that begin with `trigger`, and then kills it
+/// after `delay`. Returns the progress that the child has reported.
 fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> ChildProgress {
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut progress = ChildProgress { base: 0, checkpoint: 0 };
     let mut seen = 0;
     let mut last_started = 0;
+
     let mut record_line = |line: String| {
         let (event, number) = line.split_once(' ').unwrap_or((line.as_str(), ""));
         let number: u64 = number.parse().unwrap_or(0);
@@ -183,14 +194,17 @@ fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> Ch
         }
         event == word
     };
+
     while seen < lines {
         let line = output.next().expect("the child lives until it is killed").unwrap();
         seen += u32::from(record_line(line));
     }
+
     // The sleep only varies the moment of the kill. It is not for synchronization.
     std::thread::sleep(delay);
     child.kill().unwrap();
     child.wait().unwrap();
+
     // Drain the output that the child printed before the kill.
     for line in output.map_while(Result::ok) {
         record_line(line);
@@ -208,6 +222,7 @@ fn a_killed_process_loses_nothing_that_was_durable() {
     let mut interrupted = 0;
     let mut last = 0;
     let mut longest = 0;
+
     for round in 0..rounds() {
         if round % 6 == 5 {
             // Start over periodically, because each round recomputes the model from the first
@@ -215,28 +230,34 @@ fn a_killed_process_loses_nothing_that_was_durable() {
             dir = tempfile::tempdir().unwrap();
             last = 0;
         }
+
         let mut random = SmallRng::seed_from_u64(round);
         let word = ["opened", "checkpoint", "building", "base"][random.random_range(0..4_usize)];
         let lines = if word == "opened" { 1 } else { random.random_range(1..4) };
         let delay = Duration::from_micros(random.random_range(0..20_000));
         let progress = run_and_kill(start(dir.path(), None), word, lines, delay);
 
+        // A leftover `.tmp` file shows that the kill interrupted the writing of a file.
         let files = RealDisk.list(dir.path()).unwrap();
         interrupted += usize::from(files.iter().any(|name| name.ends_with(".tmp")));
+
         let (state, report) = open(dir.path());
         let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
         assert_eq!(report.findings, [], "round {round}: {report:?}");
         assert!(applied >= progress.base.max(progress.checkpoint).max(last), "{report:?}");
         assert!(state.base().is_none_or(|base| base.marker.index >= progress.base));
+
         last = applied;
         longest = applied.max(longest);
         History::at_index(applied).compare(&state);
     }
-    assert!(longest > 0 && interrupted > 0, "nothing was interrupted in its middle");
+
+    assert!(longest > 0 && interrupted > 0, "no kill interrupted a file write");
 }
 
 #[test]
 fn kill_during_install_leaves_the_old_or_the_new_state() {
+    // Build the snapshot on another node.
     let other = tempfile::tempdir().unwrap();
     let (state, _) = open(other.path());
     let mut history = History::new();
@@ -245,9 +266,11 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
     }
     state.checkpoint(&synced).unwrap();
     let base = state.build_base().unwrap().unwrap();
+
     let mut old = 0;
     let mut new = 0;
     for round in 0..rounds() {
+        // Prepare a node at index 10 that has received the snapshot.
         let dir = tempfile::tempdir().unwrap();
         let (state, _) = open(dir.path());
         let mut history = History::new();
@@ -260,14 +283,17 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
         copy(&base.path, &incoming);
 
         let mut random = SmallRng::seed_from_u64(round);
-        // An install takes a few milliseconds.
+        // An install takes a few milliseconds, so short delays tend to kill the child before it has
+        // finished, and long delays afterwards.
         let delay_us_max = if round % 2 == 0 { 1_000 } else { 60_000 };
         let delay = Duration::from_micros(random.random_range(0..delay_us_max));
         let progress = run_and_kill(start(dir.path(), Some(&incoming)), "opened", 1, delay);
+
         let (state, report) = open(dir.path());
         let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
         assert!(applied >= progress.base, "round {round}: {report:?}");
         assert!(applied == 10 || applied >= base.marker.index, "round {round}: {report:?}");
+
         if applied == 10 {
             old += 1
         } else {
@@ -275,10 +301,12 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
         }
         History::at_index(applied).compare(&state);
     }
+
     assert!(old > 0 && new > 0, "killed before the switch {old} times, after it {new} times");
 }
 
-/// Converts a directory back and forth, and reports each step before it begins.
+/// Switches a directory between the sled and native engines until the process is killed. Prints a
+/// line before each open and each close.
 #[test]
 #[ignore = "not a test: the process that another test starts and kills"]
 fn child_process_converts() {
@@ -308,6 +336,7 @@ fn conversion_to_and_from_sled_survives_a_kill() {
     }
     state.checkpoint(&synced).unwrap();
     drop(state);
+
     let mut random = SmallRng::seed_from_u64(0);
     for step in 1..=5 {
         for engine in [StateEngine::Sled, StateEngine::Native] {
@@ -321,6 +350,7 @@ fn conversion_to_and_from_sled_survives_a_kill() {
                 .env(DIR_ENV_VAR, dir.path())
                 .stdout(Stdio::piped())
                 .spawn();
+
             let delay = Duration::from_micros(random.random_range(0..8_000));
             run_and_kill(child.unwrap(), "step", step, delay);
             history.compare(&open_intact(dir.path(), engine));

@@ -22,6 +22,7 @@ fn model_scan(
     inside.take(rows_max).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
+/// Generates short keys on both sides of the boundary between pinned and other rows.
 fn small_key() -> impl Strategy<Value = Vec<u8>> {
     (0x3e_u8..0x43, proptest::option::of(0_u8..12)).prop_map(|(first, second)| {
         let mut key = vec![first];
@@ -49,17 +50,22 @@ proptest! {
         let world = World::default();
         let (state, _) = world.open().unwrap();
         let mut log = Log::default();
+
+        // Put one entry into each layer: a checkpoint, the frozen overlay, and the active overlay.
         let first = log.push(in_rows);
         log.apply(&state, first).unwrap();
         state.checkpoint(&synced).unwrap();
+
         let second = log.push(frozen);
         log.apply(&state, second).unwrap();
         // A checkpoint that fails on its first write leaves its overlay frozen.
         world.disk.limit(Some(world.disk.used()));
         prop_assert!(state.checkpoint(&synced).unwrap_err().is_disk_full());
+
         let third = log.push(active);
         log.apply(&state, third).unwrap();
 
+        // The last entry stays uncommitted, so only `changes` may see it.
         let mut changes = state.begin().unwrap();
         let mut with_own = log.rows(third);
         for (key, value) in &own {
@@ -74,17 +80,21 @@ proptest! {
                 }
             }
         }
-        // Twice: gaps found by the first pass are used by the second.
+
+        // Run each scan twice, so that the second run uses the empty ranges that the first
+        // recorded.
         for (from, to, rows_max) in scans.iter().chain(&scans) {
             let seen = rows(changes.scan(from, to, *rows_max).unwrap());
             prop_assert_eq!(seen, model_scan(&with_own, from, to, *rows_max));
             let seen = rows(state.view().scan(from, to, *rows_max).unwrap());
             prop_assert_eq!(seen, model_scan(&log.rows(third), from, to, *rows_max));
         }
+
         for (key, _) in &own {
             let seen = changes.get(key).unwrap().map(|value| value.to_vec());
             prop_assert_eq!(seen.as_ref(), with_own.get(key));
         }
+
         drop(changes);
         log.compare(&state);
         world.disk.limit(None);
@@ -99,6 +109,7 @@ fn dropped_changes_are_rolled_back() {
     let mut changes = state.begin().unwrap();
     changes.put(b"\x50a".to_vec(), b"1".to_vec());
     assert_eq!(changes.get(b"\x50a").unwrap().unwrap(), "1");
+
     drop(changes);
     assert_eq!(state.view().get(b"\x50a").unwrap(), None);
     assert_eq!(state.marker(), None);
@@ -112,6 +123,8 @@ fn scan_skips_leading_removals_but_finds_new_rows_among_them() {
     let index = log.push((0..2_000).map(|number| (key(number), Some(vec![1]))).collect());
     log.apply(&state, index).unwrap();
     state.checkpoint(&synced).unwrap();
+
+    // Remove rows from the front, as a sweep does. The scans record that range as empty.
     for batch in 0..19 {
         let swept = batch * 100..(batch + 1) * 100;
         let index = log.push(swept.map(|number| (key(number), None)).collect());
@@ -119,7 +132,8 @@ fn scan_skips_leading_removals_but_finds_new_rows_among_them() {
         let next = state.view().scan(b"\x60", b"\x61", 3).unwrap();
         assert_eq!(next[0].0, key((batch + 1) * 100));
     }
-    // A row written into the gap is found again.
+
+    // A scan must find rows that are written into the range that was recorded as empty.
     let index = log.push(vec![(key(7), Some(vec![2])), (key(1_500), Some(vec![3]))]);
     log.apply(&state, index).unwrap();
     let next = rows(state.view().scan(b"\x60", b"\x61", 3).unwrap());

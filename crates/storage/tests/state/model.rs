@@ -1,4 +1,5 @@
-//! Random entries, checkpoints, bases, installs, crashes and failing disks, against the model.
+//! Runs random sequences of log entries, checkpoints, base builds, snapshot installs, crashes and
+//! disk failures, and compares the state with a model.
 
 use std::path::Path;
 
@@ -12,11 +13,12 @@ enum Step {
     Entry(Entry),
     Checkpoint,
     Base,
-    /// Another node's base, this many entries ahead, is installed.
+    /// Installs a snapshot from another node, which is ahead by this many pairs of entries.
     Install(u64),
-    /// The power fails.
+    /// The power fails. The number is the seed that chooses which unsynced data is lost.
     Crash(u64),
-    /// The disk stops after the given number of calls in the next step, then the power fails.
+    /// The disk stops during the next step, and then the power fails. The fields are the number of
+    /// disk calls that still succeed, and the seed of the crash.
     DiskStops(u64, u64),
 }
 
@@ -59,7 +61,7 @@ impl Node {
     fn new(world: World) -> Self {
         let (state, report) = world.open().unwrap();
         let empty = OpenReport { rows: Some(0), ..OpenReport::default() };
-        assert_eq!(report, empty, "nothing is out of the ordinary at first");
+        assert_eq!(report, empty, "a new state must open without findings");
         Self { world, log: Log::default(), purged: 0, state: Some(state) }
     }
 
@@ -94,20 +96,24 @@ impl Node {
             self.log.push(vec![(b"\x10ahead".to_vec(), Some(value.clone()))]);
             self.log.push(vec![(b"\x80ahead".to_vec(), Some(value))]);
         }
+
         let index = self.log.last();
         if index == 0 {
             return Ok(());
         }
+
         let file = self.state().incoming_path(index);
         receive(&self.world, &build_remote_base(&self.log), &file).map_err(|_| {
             StateError::Stopped("the disk stopped while the base was received".into())
         })?;
+
         match self.state().install(&file) {
             Ok(marker) => assert_eq!(marker, self.log.marker(index)),
             Err(StateError::NotNewer { .. }) if ahead == 0 => assert_eq!(index, current),
             Err(error) => return Err(error),
         }
-        // The log before an installed base is of no use any more.
+
+        // Installing a snapshot purges the log up to the snapshot's index.
         if ahead > 0 {
             self.purged = index;
         }
@@ -115,16 +121,19 @@ impl Node {
     }
 
     fn restart(&mut self, seed: u64) {
+        // Half of the restarts close sled cleanly, so that its database can be reused.
         if seed.is_multiple_of(2) {
             self.state().close();
         }
         self.state = None;
         self.world.crash(seed);
+
         let (state, report) = self.world.open().unwrap();
         let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
         assert!(applied >= self.purged, "at {applied}, purged {}: {report:?}", self.purged);
         assert_eq!(report.rows, Some(self.log.rows(applied).len() as u64));
         self.log.compare(&state);
+
         self.log.replay(&state).unwrap();
         self.state = Some(state);
     }
@@ -140,6 +149,7 @@ pub fn build_remote_base(log: &Log) -> Vec<u8> {
     other.state_disk().open(&base.path).unwrap().read_all().unwrap()
 }
 
+/// Writes a snapshot to `file` without an fsync, as a download from another node may.
 pub fn receive(world: &World, bytes: &[u8], file: &Path) -> std::io::Result<()> {
     let received = world.state_disk().open_or_create(file)?;
     received.set_len(0)?;
@@ -154,6 +164,8 @@ fn latest_write_wins_across_many_redo_files() {
         node.run(&Step::Entry(vec![written, (vec![0x50, number / 5], None)])).unwrap();
         node.run(&Step::Checkpoint).unwrap();
     }
+
+    // With the whole log purged, the restart must recover everything from the redo files.
     node.purged = 150;
     node.restart(0);
 }
@@ -187,11 +199,13 @@ fn check_history(world: World, steps: &[Step]) {
     for step in steps {
         let result = node.run(step);
         if let Some(seed) = pending_crash.take() {
-            // If the fault didn't trigger during the step, the crash happens between two steps.
+            // The previous step has armed a disk failure, so this step may have failed. Crash now
+            // in either case.
             node.restart(seed);
         } else {
             result.unwrap();
         }
+
         match step {
             Step::Crash(seed) => node.restart(*seed),
             Step::DiskStops(calls, seed) => {
@@ -200,6 +214,7 @@ fn check_history(world: World, steps: &[Step]) {
             }
             _ => {}
         }
+
         if pending_crash.is_none() {
             node.state().maintain_base().unwrap();
             let is_sled = node.state().serving_engine() == StateEngine::Sled;
@@ -207,6 +222,7 @@ fn check_history(world: World, steps: &[Step]) {
             node.log.compare(node.state());
         }
     }
+
     node.restart(0);
     node.log.compare(node.state());
     assert_eq!(node.state().marker().map_or(0, |m| m.index), node.log.last());

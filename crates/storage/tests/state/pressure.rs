@@ -1,4 +1,5 @@
-//! Backpressure: writers wait for the checkpoint, and are released if it fails.
+//! Tests backpressure: a writer blocks while the overlay is full, until a checkpoint frees memory
+//! or fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,6 +34,8 @@ fn writers_block_until_a_checkpoint_frees_memory() {
     const ENTRIES: u64 = 400;
     let (state, _) = World::default().open_with(options()).unwrap();
     let log = log(ENTRIES);
+
+    // Each checkpoint first asks for an fsync of the log, and blocks until the test allows it.
     let (request_sync, sync_requests) = mpsc::channel();
     let (grant, grants) = mpsc::channel::<()>();
     let grants = parking_lot::Mutex::new(grants);
@@ -45,6 +48,7 @@ fn writers_block_until_a_checkpoint_frees_memory() {
         }),
     )
     .unwrap();
+
     let largest = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -53,7 +57,8 @@ fn writers_block_until_a_checkpoint_frees_memory() {
                 largest.fetch_max(state.overlay_bytes(), Ordering::Relaxed);
             }
         });
-        // Nothing was granted yet, so the writer can't be past the bound.
+
+        // No checkpoint may finish yet, so the writer must block at the overlay's limit.
         let first: u64 = sync_requests.recv().unwrap();
         assert!(first < ENTRIES / 2);
         while state.overlay_bytes() < OVERLAY_LIMIT {
@@ -62,6 +67,8 @@ fn writers_block_until_a_checkpoint_frees_memory() {
         assert!(!writer.is_finished());
         let applied = state.marker().unwrap().index;
         assert!(applied < ENTRIES / 2, "the writer is at {applied} and should wait");
+
+        // Allow every checkpoint from now on.
         grant.send(()).unwrap();
         while !writer.is_finished() {
             if sync_requests.try_recv().is_ok() {
@@ -70,15 +77,19 @@ fn writers_block_until_a_checkpoint_frees_memory() {
             std::thread::yield_now();
         }
     });
+
     let largest = largest.into_inner();
     assert!(largest <= OVERLAY_LIMIT + 2 * VALUE_BYTES, "the overlay grew to {largest}");
     log.compare(&state);
+
+    // Close the channels first, so that a blocked checkpoint can't hang the drop.
     drop(grant);
     drop(sync_requests);
     drop(checkpointer);
 }
 
-/// A few hot rows never reach the size threshold, but a restart would have to replay every write.
+/// Rewriting the same few rows never grows the overlay to its size threshold. A checkpoint is still
+/// needed, because a restart would have to replay every write.
 #[test]
 fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
     const ROWS: usize = 1_000;
@@ -92,6 +103,7 @@ fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
         });
         log.push(rows.collect());
     }
+
     let _checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
     // A checkpoint that hits a full disk is retried, even if almost nothing more is written.
     world.disk.limit(Some(0));
@@ -99,12 +111,14 @@ fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
     while !state.disk_full() {
         std::thread::yield_now();
     }
+
     let last = log.push(vec![(b"\x50last".to_vec(), Some(vec![1]))]);
     log.apply(&state, last).unwrap();
     world.disk.limit(None);
     while state.disk_full() || state.checkpointed() == 0 {
         std::thread::yield_now();
     }
+
     log.compare(&state);
 }
 
@@ -115,14 +129,17 @@ fn committed_entries_become_visible_on_a_full_disk() {
     let log = log(400);
     world.disk.limit(Some(0));
     let _checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
+
     std::thread::scope(|scope| {
         scope.spawn(|| log.replay(&state).unwrap());
+        // While the disk is full, the writer may exceed the overlay's limit instead of blocking.
         while state.overlay_bytes() < 2 * OVERLAY_LIMIT {
             std::thread::yield_now();
         }
         assert!(state.disk_full());
         world.disk.limit(None);
     });
+
     log.compare(&state);
 }
 
@@ -131,6 +148,7 @@ fn a_failed_checkpoint_releases_the_writer_with_an_error() {
     let (state, _) = World::default().open_with(options()).unwrap();
     let log = log(400);
     let failing = Checkpointer::start(&state, Arc::new(|_| Err("no log".into()))).unwrap();
+
     let stopped = (1..=400).find_map(|index| log.apply(&state, index).err());
     let Some(StateError::Stopped(reason)) = stopped else { panic!("{stopped:?}") };
     assert!(reason.contains("no log"), "{reason}");
@@ -142,6 +160,7 @@ fn a_panicking_checkpoint_releases_the_writer_with_an_error() {
     let (state, _) = World::default().open_with(options()).unwrap();
     let log = log(400);
     let panicking = Checkpointer::start(&state, Arc::new(|_| panic!("on purpose"))).unwrap();
+
     let stopped = (1..=400).find_map(|index| log.apply(&state, index).err());
     assert!(matches!(stopped, Some(StateError::Stopped(_))), "{stopped:?}");
     drop(panicking);
@@ -161,6 +180,7 @@ fn inline_checkpointer_runs_on_the_writer_thread() {
             Ok(())
         }),
     );
+
     for index in 1..=400 {
         log.apply(&state, index).unwrap();
         assert!(state.overlay_bytes() < OVERLAY_LIMIT);
@@ -176,9 +196,11 @@ fn inline_checkpointer_runs_on_the_writer_thread() {
     let (state, _) = full.open_with(options()).unwrap();
     full.disk.limit(Some(0));
     let _inline = Checkpointer::inline(&state, Arc::new(|_| Ok(())));
+
     let refused = (1..=400).find_map(|index| log.apply(&state, index).err()).unwrap();
     assert!(refused.is_disk_full());
     assert!(state.overlay_bytes() >= OVERLAY_LIMIT);
+
     full.disk.limit(None);
     log.replay(&state).unwrap();
     log.compare(&state);

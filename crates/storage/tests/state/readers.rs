@@ -12,7 +12,8 @@ use super::world::{Log, synced};
 const KEYS: u8 = 40;
 const ENTRIES: u64 = 1_500;
 
-/// All rows of an entry carry its index; every third entry removes half of them.
+/// Returns a log in which every entry overwrites all rows with its own log index. Every third entry
+/// removes half of the rows instead.
 fn history() -> Log {
     let mut log = Log::default();
     for index in 1..=ENTRIES {
@@ -26,18 +27,21 @@ fn history() -> Log {
     log
 }
 
+/// Asserts that all rows in a view come from the same log entry, and returns that entry's index.
 fn check(state: &State) -> u64 {
     let view = state.view();
     let index = view.marker().map_or(0, |marker| marker.index);
     let rows = view.scan(&[0], &[0xff], usize::MAX).unwrap();
+
     let expected = match index {
         0 => 0,
         _ if index.is_multiple_of(3) => usize::from(KEYS) / 2,
         _ => usize::from(KEYS),
     };
     assert_eq!(rows.len(), expected, "at {index}");
+
     for (key, value) in &rows {
-        assert_eq!(value[..8], index.to_be_bytes(), "a row of another entry");
+        assert_eq!(value[..8], index.to_be_bytes(), "the view mixes rows of two entries");
         assert_eq!(view.get(key).unwrap().as_ref(), Some(value));
     }
     index
@@ -51,6 +55,7 @@ fn readers_see_whole_entries_only() {
     let log = history();
     let done = AtomicBool::new(false);
     let seen = AtomicU64::new(0);
+
     let checkpoints = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&checkpoints);
     let checkpointer = Checkpointer::start(
@@ -61,13 +66,14 @@ fn readers_see_whole_entries_only() {
         }),
     )
     .unwrap();
+
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
                 let mut last = 0;
                 while !done.load(Ordering::Acquire) {
                     let index = check(&state);
-                    assert!(index >= last, "time went backwards");
+                    assert!(index >= last, "a later view has a lower log index");
                     if index > last {
                         seen.fetch_add(1, Ordering::Relaxed);
                     }
@@ -75,15 +81,18 @@ fn readers_see_whole_entries_only() {
                 }
             });
         }
+
         scope.spawn(|| {
             while !done.load(Ordering::Acquire) {
                 state.build_base().unwrap();
                 std::thread::yield_now();
             }
         });
+
         for index in 1..=ENTRIES {
             log.apply(&state, index).unwrap();
         }
+
         // Wait until the readers, the checkpointer and the base builder have all made progress.
         while seen.load(Ordering::Relaxed) < 2
             || checkpoints.load(Ordering::Relaxed) < 3
@@ -94,9 +103,11 @@ fn readers_see_whole_entries_only() {
         done.store(true, Ordering::Release);
     });
     drop(checkpointer);
+
     let base = state.base().unwrap();
     let rows = BaseReader::verify(&RealDisk, &base.path).unwrap();
     assert_eq!(rows, log.rows(base.marker.index).len() as u64);
+
     state.checkpoint(&synced).unwrap();
     assert_eq!(check(&state), ENTRIES);
 }
@@ -108,9 +119,11 @@ fn uncommitted_writes_are_visible_only_to_their_entry() {
     let mut log = Log::default();
     let index = log.push(vec![(b"\x50a".to_vec(), Some(b"old".to_vec()))]);
     log.apply(&state, index).unwrap();
+
     let mut changes = state.begin().unwrap();
     changes.put(b"\x50a".to_vec(), b"new".to_vec());
     changes.put(b"\x10p".to_vec(), b"new".to_vec());
+
     assert_eq!(changes.get(b"\x50a").unwrap().unwrap(), "new");
     assert_eq!(changes.scan(b"\x10", b"\x60", 9).unwrap().len(), 2);
     assert_eq!(state.view().get(b"\x50a").unwrap().unwrap(), "old");

@@ -14,7 +14,7 @@ use jeton_storage::state::{Marker, OpenReport, State, StateEngine, StateError, S
 
 pub const DIR: &str = "/state";
 
-/// Writes of one entry.
+/// The writes of one log entry: keys with their new values, where `None` removes the row.
 pub type Entry = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 /// The log that the state is replayed from, and the expected rows after each entry.
@@ -34,6 +34,7 @@ impl Log {
                 None => rows.remove(key),
             };
         }
+
         self.entries.push(entry);
         self.states.push(rows);
         self.last()
@@ -58,7 +59,7 @@ impl Log {
         Marker { index, rows, opaque: Bytes::from(format!("entry {index}")) }
     }
 
-    /// Applies one entry.
+    /// Applies the entry at `index` to `state`.
     pub fn apply(&self, state: &State, index: u64) -> Result<(), StateError> {
         let mut changes = state.begin()?;
         for (key, value) in &self.entries[usize::try_from(index - 1).unwrap()] {
@@ -77,25 +78,28 @@ impl Log {
         (from + 1..=self.last()).try_for_each(|index| self.apply(state, index))
     }
 
-    /// Compares everything a reader can see with the model.
+    /// Asserts that the state's marker and rows match the model at the state's log index.
     pub fn compare(&self, state: &State) {
         let view = state.view();
         let index = view.marker().map_or(0, |marker| marker.index);
         if index > 0 {
             assert_eq!(view.marker(), Some(&self.marker(index)));
         }
+
         let rows = self.rows(index);
         let scanned = view.scan(b"", &[0xff; 40], usize::MAX).unwrap();
         let expected: Vec<(Bytes, Bytes)> =
             rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
         assert_eq!(scanned.len(), expected.len(), "rows at {index}");
         assert!(scanned == expected, "the rows at {index} differ");
+
         for (key, value) in &rows {
             assert_eq!(view.get(key).unwrap().as_deref(), Some(value.as_slice()));
         }
     }
 }
 
+/// A checkpoint callback that reports the log as already fsynced.
 pub fn synced(_: u64) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     Ok(())
 }
@@ -111,8 +115,8 @@ pub fn encrypted(test: fn()) {
     KEYRING.set(None);
 }
 
-/// Returns `count`, or an eighth of it for an encrypted state, since the plaintext run covers the
-/// rest.
+/// Returns the number of iterations for a test: `count` for a plaintext state, and an eighth of
+/// `count` for an encrypted state. The plaintext run already covers the logic that both share.
 pub fn scale_iterations(count: u32) -> u32 {
     if KEYRING.with_borrow(Option::is_some) { count.div_ceil(8) } else { count }
 }
@@ -126,7 +130,8 @@ pub fn bit_step() -> usize {
 #[derive(Clone, Debug, Default)]
 pub struct World {
     pub disk: MemDisk,
-    /// Selects sled. Its files are in this real directory, and all others on the simulated disk.
+    /// If set, the state uses the sled engine, with sled's files in this real directory. All other
+    /// files stay on the simulated disk.
     pub sled_dir: Option<Arc<tempfile::TempDir>>,
 }
 
@@ -158,7 +163,7 @@ impl World {
         self.disk.crash(Loss::Some(seed));
     }
 
-    /// Names of the files in the state's directory.
+    /// Returns the names of the files in the state's directory.
     pub fn files(&self) -> Vec<String> {
         self.disk.list(self.dir()).unwrap()
     }

@@ -1,7 +1,9 @@
-//! Revoked certificates. The authority's revocation list (CRL, RFC 5280 §5) is in the file of
-//! authorities, beside its certificate. The operator controls that file, so the list's signature
-//! would prove nothing more and is not checked. Its expiry is not checked either, because an old
-//! list is better than none.
+//! Revoked certificates. A CA's certificate revocation list (CRL, RFC 5280 §5) is stored in the
+//! same PEM file as the trusted CA certificates.
+//!
+//! The CRL's signature is not checked, because anyone who can edit that file already controls which
+//! CAs are trusted. The CRL's expiry is not checked either, because an outdated list is better than
+//! none.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,23 +14,25 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Name};
 
 use crate::material::{Certificate, TlsError};
 
-/// The revoked certificates, by the ids in [`Certificate::ids`].
+/// The set of the ids of all revoked certificates, in the format of [`Certificate::ids`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RevokedCertificates(BTreeSet<Vec<u8>>);
 
-/// The unique id of a certificate: issuer and serial number.
+/// Returns the unique id of a certificate: its issuer, followed by its serial number without
+/// leading zeros.
 pub(crate) fn id(issuer: &X509Name<'_>, serial: &[u8]) -> Vec<u8> {
     let zeros = serial.iter().take_while(|byte| **byte == 0).count();
     [issuer.as_raw(), &serial[zeros..]].concat()
 }
 
 impl RevokedCertificates {
-    /// Reads the revocation lists in a file of authorities.
+    /// Parses all CRLs in `text`, the content of the CA file at `path`.
     pub(crate) fn read(path: &Path, text: &[u8]) -> Result<Self, TlsError> {
         let content_error = |why: String| TlsError::Content {
             path: path.to_owned(),
             problem: format!("contains a list of revoked certificates that can't be read: {why}"),
         };
+
         let mut revoked = BTreeSet::new();
         for list in CertificateRevocationListDer::pem_slice_iter(text) {
             let list = list.map_err(|error| content_error(error.to_string()))?;
@@ -37,6 +41,7 @@ impl RevokedCertificates {
             let entries = list.iter_revoked_certificates();
             revoked.extend(entries.map(|entry| id(list.issuer(), entry.raw_serial())));
         }
+
         Ok(Self(revoked))
     }
 

@@ -1,5 +1,6 @@
-//! Refuses a caller's revoked certificate in the handshake, so that the caller receives the alert
-//! `certificate_revoked`. Open and resumed connections check the list themselves.
+//! Refuses a revoked client certificate during the handshake, so that the caller receives the TLS
+//! alert `certificate_revoked`. Open connections and resumed TLS sessions don't pass through this
+//! verifier, so each connection also checks the revocation list on every read and write.
 
 use std::sync::Arc;
 

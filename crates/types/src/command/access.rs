@@ -15,7 +15,7 @@ pub struct TrackAccessToken {
     pub expires_at: Option<UnixMs>,
 }
 
-/// Where the status of an access token is published.
+/// Identifies the entry of a token status list that publishes whether an access token is revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusPlace {
     /// URL of the list: `uri` in the token's `status_list`.
@@ -27,11 +27,11 @@ pub struct StatusPlace {
 /// The owned and validated form of [`Claims`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct AccessClaims {
-    /// `jti` (RFC 7519 §4.1.7). Compared together with the client.
+    /// The token's id (`jti` claim, RFC 7519 §4.1.7). It is checked only together with `client`.
     pub jti: Option<Jti>,
     /// The subject (`sub` claim).
     pub subject: Option<SubjectId>,
-    /// `client_id` (RFC 9068 §2.2).
+    /// The OAuth client (`client_id` claim, RFC 9068 §2.2).
     pub client: Option<ClientId>,
     /// The device that the token was issued to.
     pub device: Option<DeviceId>,
@@ -39,14 +39,15 @@ pub struct AccessClaims {
     pub session: Option<SessionId>,
     /// The refresh token family that the token was issued with.
     pub family: Option<FamilyId>,
-    /// The position of the reply from which the token was created (`jpos` claim).
+    /// The position that Jeton returned for the write, such as a rotation, after which the token
+    /// was issued (`jpos` claim).
     pub position: Option<Position>,
-    /// `iat`, in Unix milliseconds.
+    /// The time of issue (`iat` claim), in Unix milliseconds.
     pub issued_at: Option<UnixMs>,
 }
 
 impl AccessClaims {
-    /// Returns the same claims, borrowed.
+    /// Borrows these claims as [`Claims`].
     #[must_use]
     pub fn as_claims(&self) -> Claims<'_> {
         Claims {
@@ -62,7 +63,8 @@ impl AccessClaims {
     }
 }
 
-/// The claims of an access token. A claim that is `None` matches nothing.
+/// The claims of an access token that a revocation check uses. Set all claims that the token has,
+/// because a revocation can't match a claim that is `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Claims<'a> {
     /// The token's id (`jti` claim). It is checked only together with `client`.
@@ -77,14 +79,16 @@ pub struct Claims<'a> {
     pub session: Option<&'a str>,
     /// The refresh token family that the token was issued with.
     pub family: Option<FamilyId>,
-    /// The position of the response from which the token was created (`jpos` claim).
+    /// The position that Jeton returned for the write, such as a rotation, after which the token
+    /// was issued (`jpos` claim).
     pub position: Option<Position>,
     /// The time of issue (`iat` claim), in Unix milliseconds.
     pub issued_at: Option<UnixMs>,
 }
 
 impl<'a> Claims<'a> {
-    /// The names that cutoffs can contain, in the order of the mask's bits.
+    /// Returns the claims by which a cutoff can select tokens: subject, client, device and session.
+    /// This is also the order of the bits in a cutoff's mask.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn names(&self) -> [Option<&'a str>; 4] {

@@ -1,8 +1,10 @@
 //! The work budget of each operation, and the limits that bound its work.
 //!
-//! *One login* is the work of loading a family, session or record with all its roots. That is a
-//! handful of rows, and at worst a chain of [`PARENTS_MAX`] families with their sessions and
-//! cutoffs: 9 MiB. Reads have their list in `docs/reference/limits.md`.
+//! The comments below use *loading a login* as a unit of work. It means reading a family, session
+//! or record with all its roots. That is usually a handful of rows. The worst case is a chain of
+//! [`PARENTS_MAX`] families with their sessions and cutoffs, which is 9 MiB.
+//!
+//! The budgets of reads are listed in `docs/reference/limits.md`.
 //!
 //! [`PARENTS_MAX`]: crate::limits::PARENTS_MAX
 
@@ -16,8 +18,9 @@ impl Operation {
     #[must_use]
     pub fn budget(&self) -> Work {
         match self {
-            // Steps of a longer job. They visit at most `SWEEP_ROWS_MAX` rows, stop after the row
-            // that spends the budget, and report that there is more.
+            // Each of these operations is one step of a longer job. A step visits at most
+            // `SWEEP_ROWS_MAX` rows, stops after the row that exhausts the budget, and reports
+            // whether work remains.
             Self::Sweep(_)
             | Self::SweepRevocation(_)
             | Self::ExpireLeases(_)
@@ -25,25 +28,27 @@ impl Operation {
             | Self::DeleteTenant(_)
             | Self::EraseSubject(_) => Work::STEP,
 
-            // These operations are refused when the budget is spent, before anything has changed.
-            // Redis commands also pay for elements and patterns. A transaction checks the budget
-            // after each comparison and operation, a cap after each counted family, a lookup after
-            // each record.
+            // These operations are refused if they exhaust the budget, and then change nothing.
+            // Redis commands are also charged for collection elements and pattern matching. A
+            // transaction checks the budget after each comparison and operation. A creation checks
+            // it after each family that its cap counts, and a lookup after each record.
             Self::RunKeys(_)
             | Self::Transact(_)
             | Self::CreateFamily(_)
             | Self::LookUpRecord(_)
-            // Revocations are never refused for their cost. Each writes one cutoff. It loads at
-            // most twice `EXCEPTIONS_MAX` logins, and lists what it ends for event streams while
-            // the budget lasts.
+            // Revocations are never refused because of their cost. Each one writes one cutoff, and
+            // loads at most twice `EXCEPTIONS_MAX` logins. It lists the revoked logins for event
+            // streams only until the budget is exhausted.
             | Self::RevokeWhere(_)
             | Self::RequireReauthentication(_)
-            // These may revoke a grant. That rewrites its families while the budget lasts, and only
-            // raises events for the others: at most `GRANT_FAMILIES_MAX`.
+            // These operations may revoke a grant, which has at most `GRANT_FAMILIES_MAX` families.
+            // They rewrite the families' rows until the budget is exhausted, and only emit events
+            // for the remaining families.
             | Self::RevokeGrant(_)
             | Self::Consume(_)
-            // One login, and a rewrite of its row. Opaque tokens add two generations of at most
-            // `ALIASES_MAX` digests; the end of a session lists `NOTIFIED_CLIENTS_MAX` clients.
+            // These operations load one login and rewrite its row. For opaque tokens, they also
+            // handle two generations of at most `ALIASES_MAX` digests. Ending a session lists up to
+            // `NOTIFIED_CLIENTS_MAX` clients.
             | Self::Rotate(_)
             | Self::Touch(_)
             | Self::UpdateFamily(_)
@@ -55,25 +60,29 @@ impl Operation {
             | Self::Suspend(_)
             | Self::Resume(_)
             | Self::TrackAccessToken(_)
-            // At most three logins, and one record with `INDEX_KEYS_MAX` index entries.
+            // These operations load at most three logins, and write one record with up to
+            // `INDEX_KEYS_MAX` index entries.
             | Self::PutRecord(_)
             | Self::UpdateRecord(_)
             | Self::DeleteRecord(_)
-            // A few rows of bounded size, however much they affect.
+            // These operations touch a few rows of bounded size, however many records or tokens
+            // they affect.
             | Self::DeleteRecords(_)
             | Self::SeenOnce(_)
             | Self::RevokeAccessToken(_)
             | Self::SendSignal(_)
             | Self::AcknowledgeEvents(_)
             | Self::DigestAt
-            // One lock, or `RENEW_LEASES_MAX` of them. Passing a lock on skips waiters whose time
-            // has run out since the last `ExpireLeases`: at most `LOCK_WAITERS_MAX`.
+            // These operations touch one lock, or up to `RENEW_LEASES_MAX` locks for a renewal.
+            // Handing a lock to the next waiter skips the waiters that have timed out since the
+            // last `ExpireLeases`, of which there are at most `LOCK_WAITERS_MAX`.
             | Self::Acquire(_)
             | Self::Renew(_)
             | Self::Release(_)
             | Self::Publish(_)
             | Self::Withdraw(_)
-            // Settings. Each reads at most all rows of its kind, whose number has a limit.
+            // These operations change settings. Each reads at most all rows of one kind, and the
+            // number of those rows is limited.
             | Self::CreateTenant(_)
             | Self::SetTenant(_)
             | Self::RotateTenantKey(_)
@@ -88,8 +97,8 @@ impl Operation {
             | Self::NoteAudit(_)
             | Self::RaiseLevel(_) => Work::COMMAND,
 
-            // It must correct all rows at one position, so it reads the whole state. Only the
-            // leader proposes it, after a jump of the cluster's clock.
+            // Setting the clock back must correct all rows atomically, so it reads the whole state.
+            // Only the leader proposes this operation, after a jump of the cluster's clock.
             Self::SetClockBack(_) => Work::UNLIMITED,
         }
     }

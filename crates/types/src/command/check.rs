@@ -1,10 +1,12 @@
-//! Checks commands without reading any row: sizes, durations and order.
+//! Stateless validation of commands: sizes, durations and sort order.
 //!
-//! Nodes run these checks before they propose a command, so that the caller learns which field is
-//! invalid. Apply runs them again, because it must not rely on the proposer. A command that no node
-//! proposes never gets a reply from apply, so the wording of these errors may change. The errors of
-//! [`AttemptLimits`] are an exception: the first release did not check them before proposing, so
-//! all replicas remember these refusals, word for word.
+//! A node runs these checks before it proposes a command, so that the caller learns which field is
+//! invalid. The state machine runs them again, because it must not rely on the proposing node.
+//!
+//! An invalid command normally never reaches the log, so these error messages are not part of the
+//! replicated state, and their wording may change. The messages of [`AttemptLimits`] are the
+//! exception, and must stay as they are. The first release proposed such commands unchecked, so
+//! replicas store those refusals word for word.
 
 use std::sync::Arc;
 
@@ -38,6 +40,7 @@ impl Violation {
     /// from the description, which all size checks phrase the same way.
     #[must_use]
     pub fn is_too_large(&self) -> bool {
+        // A size violation reads like "has 300 bytes: the limit is 256".
         let units = ["bytes", "entries", "keys"];
         self.description.split_once(": ").is_some_and(|(has, rest)| {
             let names_limit = ["the limit is ", "give 1 to ", "send 1 to "]
@@ -132,6 +135,7 @@ impl TenantSettings {
         ] {
             check_positive(field, Some(duration), max)?;
         }
+
         if self.rotation_burst == 0 {
             let problem = "is 0: allow at least one rotation";
             return Err(Violation::new("settings.rotation_burst", problem));
@@ -140,6 +144,7 @@ impl TenantSettings {
             let problem = format!("is below {}", limits::ANCESTORS_MIN);
             return Err(Violation::new("settings.ancestors_max", problem));
         }
+
         for (field, value, max) in [
             ("settings.rotation_burst", self.rotation_burst, limits::ROTATION_BURST_MAX),
             ("settings.ancestors_max", self.ancestors_max, limits::ANCESTORS_MAX),
@@ -149,6 +154,7 @@ impl TenantSettings {
                 return Err(Violation::new(field, format!("is {value}: the limit is {max}")));
             }
         }
+
         Ok(())
     }
 }
@@ -159,7 +165,8 @@ impl SettingsChange {
     /// # Errors
     /// [`Violation`] names the setting.
     pub fn check(&self) -> CheckResult {
-        // The other settings have defaults, which are valid.
+        // Fill in the unchanged settings with their defaults. Those are valid, so any violation
+        // comes from a changed setting.
         self.over(&TenantSettings::default()).check()
     }
 }
@@ -189,12 +196,14 @@ impl CreateFamily {
         check_positive("lifetime_ms", self.lifetime, limits::FAMILY_LIFETIME_MAX)?;
         check_positive("idle_ms", self.idle, limits::FAMILY_LIFETIME_MAX)?;
         check_at_most("grace_ms", self.grace.map(Grace::time), limits::GRACE_MAX)?;
+
         if let Some(cap) = &self.cap
             && !(1..=limits::CAP_FAMILIES_MAX).contains(&cap.max)
         {
             let problem = format!("is {}: give 1 to {}", cap.max, limits::CAP_FAMILIES_MAX);
             return Err(Violation::new("cap.max", problem));
         }
+
         self.code.as_ref().map_or(Ok(()), |code| code.check("code.preconditions"))
     }
 }
@@ -211,6 +220,7 @@ impl Rotate {
                            winner's successor";
             return Err(Violation::new("losers", problem));
         }
+
         self.binding.check()?;
         check_text("origin.ip", self.origin.ip.as_ref(), limits::IP_BYTES_MAX)
     }
@@ -259,7 +269,7 @@ impl Criteria {
 }
 
 impl Except {
-    /// Checks the number of exceptions.
+    /// Checks that the exempted families and sessions together don't exceed their limit.
     ///
     /// # Errors
     /// [`Violation`] of `except_family_ids`.
@@ -351,10 +361,12 @@ impl TouchSession {
             self.payload.as_deref().unwrap_or_default(),
             limits::PAYLOAD_BYTES_MAX,
         )?;
+
         if self.version.is_none() && (self.attributes.is_some() || self.payload.is_some()) {
             let problem = "is missing: send the version at which attributes and payload were read";
             return Err(Violation::new("version", problem));
         }
+
         self.proof.as_ref().map_or(Ok(()), Proof::check)
     }
 }
@@ -373,6 +385,7 @@ impl AttemptLimits {
     fn check(&self) -> CheckResult {
         let misses_max = limits::ATTEMPTS_MISSES_MAX;
         let window_max = limits::ATTEMPTS_WINDOW_MAX;
+
         if self.misses_per_guesser == 0 || self.misses_per_tenant > misses_max {
             return Err(Violation::new("misses_per_guesser", format!("give 1 to {misses_max}")));
         }
@@ -382,6 +395,7 @@ impl AttemptLimits {
         if self.window < DurationMs::from_secs(1) || self.window > window_max {
             return Err(Violation::new("window", format!("give 1000 to {} ms", window_max.0)));
         }
+
         Ok(())
     }
 }
@@ -394,24 +408,29 @@ impl PutRecord {
     pub fn check(&self) -> CheckResult {
         check_bytes("value", &self.value, limits::RECORD_VALUE_BYTES_MAX)?;
         check_expiry(self.lifetime, self.ends_at)?;
+
         if self.when == PutWhen::Absent && self.created.is_some() {
             let problem = "names a record, and absent asks for none: send one of them";
             return Err(Violation::new("created_position", problem));
         }
+
         if let Some(idle) = self.idle {
             check_range("idle_ms", idle, DurationMs::from_secs(1), limits::RECORD_LIFETIME_MAX)?;
         }
+
         let endless = self.lifetime.is_none() && self.ends_at.is_none();
         if endless && !self.roots.is_empty() {
             let problem = "is missing: a record with roots must end, within 400 days";
             return Err(Violation::new("lifetime_ms", problem));
         }
+
         check_index_keys(&self.index)?;
         check_preconditions("preconditions", &self.preconditions)
     }
 }
 
-/// Checks a record's lifetime: at most one of the two fields may be set.
+/// Checks a record's expiry: `lifetime` must be within its limits, and at most one of `lifetime`
+/// and `ends_at` may be set.
 fn check_expiry(lifetime: Option<DurationMs>, ends_at: Option<UnixMs>) -> CheckResult {
     check_positive("lifetime_ms", lifetime, limits::RECORD_LIFETIME_MAX)?;
     if lifetime.is_some() && ends_at.is_some() {
@@ -447,6 +466,7 @@ fn check_index_keys(keys: &[KeyDigest]) -> CheckResult {
     if len > max {
         return Err(Violation::new("index_keys", format!("has {len} keys: the limit is {max}")));
     }
+
     if !keys.is_sorted_by(|a, b| a < b) {
         return Err(Violation::new("index_keys", "names a key twice: name each once"));
     }
@@ -455,10 +475,12 @@ fn check_index_keys(keys: &[KeyDigest]) -> CheckResult {
 
 fn check_preconditions(field: &str, entries: &[Precondition]) -> CheckResult {
     check_count(field, entries.len(), limits::PRECONDITIONS_MAX)?;
+
     for (index, Precondition { name, .. }) in entries.iter().enumerate() {
         if name.is_empty() {
             return Err(Violation::new(&format!("{field}[{index}]"), "has no name: give it one"));
         }
+
         let len = name.len();
         let max = limits::PRECONDITION_NAME_BYTES_MAX;
         if len > max {
@@ -466,34 +488,40 @@ fn check_preconditions(field: &str, entries: &[Precondition]) -> CheckResult {
             return Err(Violation::new(&format!("{field}[{index}].name"), problem));
         }
     }
+
     if !entries.is_sorted_by(|a, b| a.name < b.name) {
         return Err(Violation::new(field, "names one twice: name each once"));
     }
     Ok(())
 }
 
-/// Checks attributes: they must be sorted by name.
+/// Validates a list of attributes. `field` is the list's path in the request.
 ///
 /// # Errors
-/// [`Violation`] of `field`: too many, or a name or value that is too long.
+/// Returns a [`Violation`] if there are too many attributes, if a name is empty, if a name or value
+/// is too long, or if the names are not sorted and unique.
 pub fn attributes(field: &str, entries: &[(Arc<str>, Arc<str>)]) -> CheckResult {
     check_count(field, entries.len(), limits::ATTRIBUTES_MAX)?;
+
     for (index, (name, value)) in entries.iter().enumerate() {
         let invalid = |problem: String| Err(Violation::new(&format!("{field}[{index}]"), problem));
         if name.is_empty() {
             return invalid("has an empty name: name the attribute".to_owned());
         }
+
         let len = name.len();
         let max = limits::ATTRIBUTE_NAME_BYTES_MAX;
         if len > max {
             return invalid(format!("its name has {len} bytes: the limit is {max}"));
         }
+
         let len = value.len();
         let max = limits::ATTRIBUTE_VALUE_BYTES_MAX;
         if len > max {
             return invalid(format!("its value has {len} bytes: the limit is {max}"));
         }
     }
+
     if !entries.is_sorted_by(|a, b| a.0 < b.0) {
         return Err(Violation::new(field, "sort them by name, and give each name once"));
     }

@@ -1,34 +1,42 @@
-//! Classifies operations by what they can end. The match is exhaustive, so a new operation doesn't
-//! compile until it is classified. Other code uses these classes instead of its own lists:
+//! Classifies operations by whether they can take access away: revoke, remove, overwrite or use up
+//! a login, a credential or a permission. The match is exhaustive, so a new operation doesn't
+//! compile until it is classified. Other modules use these classes instead of keeping their own
+//! lists of operations:
 //!
-//! | from this class on | what follows |
+//! | this class and stronger ones | consequence |
 //! |---|---|
 //! | [`Ending::Use`] | an operator who skips the command is warned |
-//! | [`Ending::Removal`] | a cluster beside an older one doesn't confirm the command |
+//! | [`Ending::Removal`] | no success is reported while an older cluster is detected, too |
 //! | [`Ending::Revocation`] | the command comes first in every queue, also on a full disk |
 //!
-//! If local checks depend on something that a command has ended, the reply waits for them.
+//! If a command invalidates something that nodes check locally, its reply is delayed until no local
+//! check can miss the change.
 
 use super::{Operation, Part};
 use crate::ids::RecordKind;
 
-/// How an operation can end a login, a credential or a permission, from weakest to strongest.
+/// The way in which an operation can invalidate a login, a credential or a permission. The variants
+/// are ordered from weakest to strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ending {
-    /// The operation only adds or restores, or the nodes propose it again automatically.
+    /// The operation takes no access away: it only adds or restores something, or it is maintenance
+    /// that the nodes repeat automatically.
     Nothing,
-    /// The operation consumes something, or ends something as a side effect.
+    /// The operation uses something up, such as a token or a code, or may revoke something as a
+    /// side effect.
     Use,
     /// The operation replaces data or rules. An app may log a user out that way, but usually
     /// doesn't.
     Overwrite,
-    /// The operation removes something, and its caller relies on the removal.
+    /// The operation removes something, such as a record or an identity, and the caller relies on
+    /// it being gone.
     Removal,
     /// The operation only revokes, and is cheap.
     Revocation,
 }
 
-/// Whether local checks depend on what an operation ends.
+/// Whether an operation can change the result of local checks, which nodes serve from their own
+/// state without a quorum.
 #[derive(Clone, Copy)]
 pub enum LocalImpact<'a> {
     /// The operation never affects local checks.
@@ -37,27 +45,30 @@ pub enum LocalImpact<'a> {
     Always,
     /// The operation affects local checks only if they cover this record kind.
     Records(&'a RecordKind),
-    /// The reply shows whether the operation has ended something that local checks cover.
+    /// The effect depends on the outcome, so the operation's reply must be inspected. For example,
+    /// a rotation revokes its family only if it detects reuse.
     ByReply,
 }
 
 impl Operation {
-    /// Returns how the operation can end a login, a credential or a permission.
+    /// Returns the way in which the operation can invalidate a login, a credential or a permission.
     #[must_use]
     pub fn ending(&self) -> Ending {
         self.classify().0
     }
 
-    /// Whether its class is [`Ending::Revocation`]. This never copies the parts of a transaction.
+    /// Returns whether the operation's class is [`Ending::Revocation`]. A transaction never has
+    /// that class, so this method skips the cloning of parts that classifying a transaction needs.
     #[must_use]
     pub fn is_revocation(&self) -> bool {
         !matches!(self, Self::Transact(_)) && self.ending() == Ending::Revocation
     }
 
-    /// Returns what the operation can end, and how that affects local checks.
+    /// Returns the operation's [`Ending`] class, and its effect on local checks.
     pub fn classify(&self) -> (Ending, LocalImpact<'_>) {
         use Ending::{Nothing, Overwrite, Removal, Revocation, Use};
         use LocalImpact::{Always, ByReply, Never, Records};
+
         match self {
             Self::RevokeFamily(_)
             | Self::RevokeToken(_)
@@ -78,7 +89,7 @@ impl Operation {
             Self::DeleteRecord(delete) => (Removal, Records(&delete.kind)),
             Self::DeleteRecords(delete) => (Removal, Records(&delete.kind)),
 
-            // It writes a cutoff for the tokens of the deleted tenant.
+            // Reusing a name writes a cutoff that revokes the tokens of the deleted tenant.
             Self::CreateTenant(create) if create.reuse_name => (Overwrite, Always),
             Self::SetTenant(_)
             | Self::SetRecordKind(_)
@@ -106,7 +117,10 @@ impl Operation {
             Self::Transact(transact) => {
                 let strongest = transact.parts().map(Part::ending).max().unwrap_or(Nothing);
                 let refreshes = transact.parts().any(|part| matches!(part, Part::Rotate(_)));
-                // A refresh deletes only the access token that it replaces.
+
+                // A transaction takes the class of its strongest part, but at most `Removal`. A
+                // deletion next to a rotation only removes the access token that the refresh
+                // replaces, so it counts as `Overwrite`.
                 let ceiling = if refreshes && strongest < Revocation { Overwrite } else { Removal };
                 (strongest.min(ceiling), ByReply)
             }
@@ -171,6 +185,7 @@ mod tests {
             Operation::Transact(Box::new(transact)).ending()
         };
         let revoke = RevokeFamily { family: FamilyId([1; 16]), reason: None };
+
         assert_eq!(ending(vec![Part::RevokeFamily(revoke)]), Ending::Removal);
         assert_eq!(ending(Vec::new()), Ending::Nothing);
     }

@@ -5,10 +5,12 @@ use serde::{Deserialize, Serialize};
 use super::TenantSettings;
 use crate::ids::DurationMs;
 
-/// The grace time if a caller sets only `until_used`. Concurrent refreshes still need some time.
+/// The duration of the grace window if a caller sets `until_used` without a duration. It is not
+/// zero, because concurrent refreshes may still arrive just after the successor's first use.
 const UNTIL_USED_DEFAULT_TIME: DurationMs = DurationMs::from_secs(30);
 
-/// Grace times are clamped to this value, which is far above any valid time.
+/// Grace durations are clamped to this value, so that they never overlap [`UNTIL_USED_BIT`]. Every
+/// valid duration is far smaller.
 const GRACE_MS_MAX: u64 = u64::MAX >> 1;
 
 /// A grace window: a duration from the rotation, optionally extended until the successor is first
@@ -66,8 +68,8 @@ impl From<DurationMs> for Grace {
     }
 }
 
-/// The highest bit of a grace window's time. If it is set, the window lasts until the successor is
-/// used.
+/// A [`Grace`] is stored as one `u64`. This bit holds `until_used`, and the lower 63 bits hold the
+/// duration in milliseconds.
 const UNTIL_USED_BIT: u64 = 1 << 63;
 
 impl From<Grace> for u64 {

@@ -19,18 +19,19 @@ use super::{Grace, Operation, Part};
 pub struct Level(pub u32);
 
 impl Level {
-    /// The level of releases without levels, and of a state that has no row for the level.
+    /// The initial level. It applies to releases from before levels existed, and to any state that
+    /// stores no level.
     pub const FIRST: Self = Self(0);
-    /// The level is stored in a row of the state, and in markers.
+    /// The current level is itself stored, in a row of the state and in the markers of state files.
     pub const OF_LEVELS: Self = Self(1);
-    /// Jumps of the clock are saved, and can be undone.
+    /// Jumps of the cluster's clock are recorded, and can be undone.
     pub const OF_CLOCK: Self = Self(2);
     /// A grace window may last until the successor is used.
     pub const OF_AWAITED_USE: Self = Self(3);
-    /// Identities and the names of members are stored.
+    /// Caller identities, and the names in members' certificates, are stored.
     pub const OF_IDENTITIES: Self = Self(4);
-    /// Records and families can belong to grants, and families to each other. A consumed record may
-    /// keep its value. Some structures have more fields.
+    /// Records and families can belong to a grant, and a family can have a parent family. A
+    /// consumed record may keep its value. Several stored structures gain fields.
     pub const OF_GRANTS: Self = Self(5);
     /// The progress of audit logs is stored.
     pub const OF_AUDIT: Self = Self(6);
@@ -38,40 +39,46 @@ impl Level {
     pub const OF_OAUTH_CLIENTS: Self = Self(7);
     /// Revocations are sent to receivers: issuers, streams, status lists and signals.
     pub const OF_SIGNALS: Self = Self(8);
-    /// Stored structures can grow. Changes to a record may name the position of its creation.
+    /// Stored structures use an encoding that allows adding fields. A change to a record can be
+    /// made conditional on the position at which the record was created.
     pub const OF_CREATED: Self = Self(9);
     /// Keys of the Redis protocol are stored, and identities may have the role `support`.
     pub const OF_KEYS: Self = Self(10);
-    /// Status lists show their tokens in a secret order. Streams may name subjects as `opaque`.
+    /// Status lists assign their indexes to tokens in a secret order. Streams may identify subjects
+    /// in the `opaque` format.
     pub const OF_SHUFFLED_LISTS: Self = Self(11);
-    /// Revoked logins stay revoked despite a later revocation, an interrupted erasure, or a session
-    /// that had already expired.
+    /// A revoked login can no longer become active again. Before this level, that could happen
+    /// through a later revocation, an interrupted erasure, or a session that had already expired.
     pub const OF_LASTING_REVOCATIONS: Self = Self(12);
 
-    /// The level of release 0.3.0. Its rules follow; code names the rule, not the release.
+    /// The level of release 0.3.0. Each feature of that release has an alias of this constant
+    /// below. Code should use the feature's alias, and not this constant.
     pub const RELEASE_0_3: Self = Self(13);
     /// The work of commands and entries has a budget.
     pub const OF_BUDGETS: Self = Self::RELEASE_0_3;
-    /// An imported token has a time of issue, and a revocation of an unknown token is remembered
-    /// for its import.
+    /// An imported token carries its time of issue. The revocation of an unknown token is stored,
+    /// so that it still applies if the token is imported later.
     pub const OF_ISSUE_TIMES: Self = Self::RELEASE_0_3;
     /// Tenants can be deleted.
     pub const OF_TENANT_DELETION: Self = Self::RELEASE_0_3;
     /// Nodes may check tokens and sessions locally.
     pub const OF_LOCAL_CHECKS: Self = Self::RELEASE_0_3;
-    /// An unconfirmed clock jump expires no revocation, and discards no cached reply or record.
+    /// Until a jump of the clock is confirmed, it doesn't cause revocations to expire, or cached
+    /// replies and records to be discarded.
     pub const OF_DOUBTED_JUMPS: Self = Self::RELEASE_0_3;
     /// Rows record how their expiry was set, so that setting the clock back corrects exactly the
     /// expiry times that the jump has moved.
     pub const OF_EXACT_CLOCK_CORRECTION: Self = Self::RELEASE_0_3;
     /// Rows are indexed by their subject, and an erasure finds all of them through that index.
     pub const OF_SUBJECT_INDEX: Self = Self::RELEASE_0_3;
-    /// An erased subject stays suspended.
+    /// Erasing a suspended subject doesn't lift the suspension.
     pub const OF_LASTING_SUSPENSIONS: Self = Self::RELEASE_0_3;
-    /// A code that was replayed prevents the creation of its family.
+    /// If an authorization code is replayed before its family has been created, the creation is
+    /// refused.
     pub const OF_REPLAYED_CODES: Self = Self::RELEASE_0_3;
-    /// The feed reports the revocation of a login that had already ended in a way that views can't
-    /// see.
+    /// The revocation feed also reports the revocation of a login that had already ended
+    /// indirectly, for example by a device cutoff. Clients' views may not have seen the indirect
+    /// end.
     pub const OF_INDIRECT_ENDS: Self = Self::RELEASE_0_3;
     /// The rows of families have a shorter encoding.
     pub const OF_BRIEF_FAMILIES: Self = Self::RELEASE_0_3;
@@ -79,16 +86,18 @@ impl Level {
     pub const OF_ROTATION_TRAILS: Self = Self::RELEASE_0_3;
     /// A cutoff is in force as long as its row exists, and a tenant-wide cutoff is permanent.
     pub const OF_LASTING_CUTOFFS: Self = Self::RELEASE_0_3;
-    /// A cutoff is saved when a later one replaces it.
+    /// When a cutoff is replaced by a later one, the earlier cutoff is kept in a separate row.
     pub const OF_REPLACED_CUTOFFS: Self = Self::RELEASE_0_3;
-    /// An exception from a revocation spares nothing that has ended by an earlier cutoff or with
-    /// its ancestor.
+    /// A login can't be exempted from a revocation if an earlier cutoff already covers it, or if
+    /// one of its ancestor families is revoked.
     pub const OF_STRICT_EXCEPTIONS: Self = Self::RELEASE_0_3;
-    /// A record that names only a session ends with that session, whatever has ended it.
+    /// A record whose only root is a session ends with that session, even if the session ended
+    /// indirectly.
     pub const OF_SESSION_ROOTS: Self = Self::RELEASE_0_3;
-    /// Revocations reach access tokens that outlive the rows of their login.
+    /// Revocations still apply to an access token after the rows of its family or session have been
+    /// removed.
     pub const OF_OUTLIVING_TOKENS: Self = Self::RELEASE_0_3;
-    /// A restore can end the records of a tenant.
+    /// Restoring a backup can invalidate the records of a tenant.
     pub const OF_RESTORED_RECORDS: Self = Self::RELEASE_0_3;
     /// Large Redis collections are stored in pages, and can be scanned and combined.
     pub const OF_PAGED_COLLECTIONS: Self = Self::RELEASE_0_3;
@@ -101,44 +110,53 @@ impl Level {
     pub const OF_PUBLISH: Self = Self::RELEASE_0_3;
     /// Lua scripts are stored in a database of their own.
     pub const OF_STORED_SCRIPTS: Self = Self::RELEASE_0_3;
-    /// The state machine finds the owners of Redis keys by rules, and remembers ended sessions.
+    /// The state machine uses owner rules to determine the subject that owns a Redis key, and
+    /// remembers which Redis sessions have ended.
     pub const OF_OWNER_RULES: Self = Self::RELEASE_0_3;
-    /// A stream records that its receiver has changed the address of delivery.
+    /// A stream records whether its receiver has changed the URL to which events are delivered.
     pub const OF_REDIRECTED_STREAMS: Self = Self::RELEASE_0_3;
     /// Members serve the reports that the console displays.
     pub const OF_MEMBER_REPORTS: Self = Self::RELEASE_0_3;
 
-    /// The level of release 0.4.0. All rules and rows that are new in that release share it, and
-    /// each gets a constant of its own below this one.
+    /// The level of release 0.4.0. Each rule or kind of row that is new in that release has an
+    /// alias of this constant below.
     pub const RELEASE_0_4: Self = Self(14);
-    /// The name of a deleted tenant can be used again, behind a cutoff.
+    /// A new tenant can reuse the name of a deleted tenant. A cutoff keeps the deleted tenant's
+    /// tokens revoked.
     pub const OF_REUSED_TENANT_NAMES: Self = Self::RELEASE_0_4;
-    /// The feed reports the logins that end with a device, an ancestor or the tenant, and is
-    /// retained for offline receivers.
+    /// The revocation feed also reports logins that are revoked through their device, an ancestor
+    /// family or the tenant. The feed is retained for receivers that are offline.
     pub const OF_COMPLETE_FEED: Self = Self::RELEASE_0_4;
-    /// A predicate also refuses a matching family that is created from an older code.
+    /// A predicate also prevents the creation of a matching family from an authorization code that
+    /// is older than the predicate.
     pub const OF_PREDICATES_ON_CODES: Self = Self::RELEASE_0_4;
     /// All users can be logged out, and a kind of records can declare whether it holds logins.
     pub const OF_LOGIN_KINDS: Self = Self::RELEASE_0_4;
-    /// A transaction can store a tombstone during a suspension.
+    /// A suspension doesn't prevent a transaction from storing a tombstone record.
     pub const OF_SUSPENDED_TOMBSTONES: Self = Self::RELEASE_0_4;
-    /// An app's own logout or an expiry can block further writes to a Redis session's key.
+    /// After an app has logged out a Redis session, or the session has expired, further writes to
+    /// its key can be blocked.
     pub const OF_CLOSED_NAMES: Self = Self::RELEASE_0_4;
-    /// Redis sessions that began elsewhere or earlier can be adopted.
+    /// `JETON.ADOPT` can register a Redis session that began in another store, or before owner
+    /// rules were configured.
     pub const OF_ADOPTED_KEYS: Self = Self::RELEASE_0_4;
-    /// Every Redis command that deletes also ends a session that a suspension hides.
+    /// Every Redis command that deletes keys also deletes a session's key while a suspension hides
+    /// it, so that the session doesn't reappear when the suspension is lifted.
     pub const OF_HIDDEN_KEY_DELETION: Self = Self::RELEASE_0_4;
-    /// A proof has a time of issue, by which a restored cluster knows that it is new.
+    /// A single-use proof (`SeenOnce`) can carry its time of issue. A cluster that was restored
+    /// from a backup uses that time to recognize proofs that were issued after the restore.
     pub const OF_PROOF_TIMES: Self = Self::RELEASE_0_4;
     /// Access tokens that were issued before the cluster was formed are denied.
     pub const OF_FORMING_TIME: Self = Self::RELEASE_0_4;
-    /// Denials, proofs and the feed outlast a jump of the clock that is undone within a day.
+    /// Revoked `jti`s, the ids of used proofs, and the revocation feed survive a forward jump of
+    /// the clock, provided that the jump is undone within a day.
     pub const OF_LATE_CLOCK_CORRECTION: Self = Self::RELEASE_0_4;
-    /// Outages and suspensions are recorded, and don't count against a grace.
+    /// Outages and suspensions are recorded, and their duration doesn't count towards a token's
+    /// grace period.
     pub const OF_INTERRUPTED_GRACE: Self = Self::RELEASE_0_4;
     /// A tenant's default grace may last until the successor is used.
     pub const OF_DEFAULT_AWAITED_USE: Self = Self::RELEASE_0_4;
-    /// A revocation by address also matches addresses that were stored with a port.
+    /// A revocation by IP address also matches addresses that were stored with a port number.
     pub const OF_IGNORED_PORTS: Self = Self::RELEASE_0_4;
 
     /// The highest level that this release supports.
@@ -148,7 +166,7 @@ impl Level {
     /// level.
     ///
     /// # Errors
-    /// [`UnsupportedLevel`] if it can't.
+    /// Returns [`UnsupportedLevel`] if this level is higher than `known`.
     #[inline]
     pub fn check_supported(self, known: Self) -> Result<(), UnsupportedLevel> {
         if self > known { Err(UnsupportedLevel { in_force: self, known }) } else { Ok(()) }
@@ -244,7 +262,8 @@ fn level_for_grace(grace: Option<Grace>) -> Level {
     if grace.is_some_and(Grace::is_until_used) { Level::OF_AWAITED_USE } else { Level::FIRST }
 }
 
-/// Returns the level that a record value needs. Earlier releases refuse values above 64 KiB.
+/// Returns the level that a record value of this size needs. Releases before [`Level::OF_GRANTS`]
+/// refuse values above 64 KiB.
 fn level_for_value(value: &[u8]) -> Level {
     if value.len() > 64 * 1024 { Level::OF_GRANTS } else { Level::FIRST }
 }
@@ -259,10 +278,10 @@ impl fmt::Display for Level {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "level {in_force} is in force in this cluster, and this release knows levels up to {known}: \
-     start the release that the other members run, or a later one. The data is whole"
+     start the release that the other members run, or a later one. The data is intact"
 )]
 pub struct UnsupportedLevel {
-    /// The level in force.
+    /// The cluster's current level.
     pub in_force: Level,
     /// The highest level that this release supports.
     pub known: Level,

@@ -1,4 +1,4 @@
-//! Commands about leases: locks that expire.
+//! Commands for locks. A caller holds a lock under a lease, which expires unless it is renewed.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,8 @@ pub struct Acquire {
     pub holder: HolderId,
     /// How long the lease lasts unless it is renewed.
     pub ttl: DurationMs,
-    /// How long to wait for the lock, from the first attempt on; 0: don't wait.
+    /// The timeout for acquiring the lock, counted from the request's first attempt. 0 means not to
+    /// wait.
     pub wait: DurationMs,
 }
 
@@ -41,18 +42,18 @@ pub struct Renew {
 /// See [`Operation::Release`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
-    /// The lease to end.
+    /// The lease of the lock to release.
     pub lease: LeaseName,
 }
 
 /// See [`Operation::Publish`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Publish {
-    /// The winner's lease.
+    /// The lease of the caller that holds the lock and has computed the result.
     pub lease: LeaseName,
-    /// The result, sealed for the waiters.
+    /// The result, encrypted by the client library for the waiting callers.
     pub sealed: Bytes,
-    /// How long the result is available, in lease time.
+    /// How long the result stays available, measured by the same clock as leases.
     pub ttl: DurationMs,
     /// Whether to release the lock in the same step.
     pub release: bool,
@@ -63,10 +64,10 @@ pub struct Publish {
 pub struct Withdraw {
     /// The lock that was requested.
     pub lock: LockName,
-    /// Request id of the [`Operation::Acquire`].
+    /// The request id of the [`Operation::Acquire`] to cancel.
     pub acquire: RequestId,
-    /// Withdraw only if the request was not repeated since this position. A node whose caller
-    /// disconnected can't know whether the caller now uses another node. `None`: the caller itself
-    /// no longer wants the lock.
+    /// If set, the acquire is cancelled only if it has not been retried since this position. A node
+    /// sets this when its caller disconnects, because the caller may have retried through another
+    /// node. `None` means that the caller itself has cancelled the request.
     pub asked: Option<Position>,
 }

@@ -1,4 +1,4 @@
-//! Erases a person's or a tenant's data, step by step.
+//! Commands that erase a subject's or a tenant's data, one batch of rows at a time.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,11 +8,13 @@ use crate::ids::{SubjectId, TenantId};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Place")]
 pub struct SubjectCursor {
-    /// Index of the row source that is being scanned.
+    /// The scan visits several sources of rows one after another. This is the index of the current
+    /// source.
     pub source: u8,
-    /// The last key that was visited in that source.
+    /// The last key that was visited in the current source. `None` at the start of the source.
     pub after: Option<Vec<u8>>,
-    /// The last index entry that was visited among the records of the next family or session.
+    /// If the scan stopped partway through the records of the next family or session, the last
+    /// index entry that it visited among those records.
     pub after_record: Option<Vec<u8>>,
 }
 
@@ -40,7 +42,7 @@ impl SubjectCursor {
 /// See [`crate::command::Operation::DeleteTenant`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteTenant {
-    /// The tenant.
+    /// The tenant to delete.
     pub tenant: TenantId,
     /// Maximum number of rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,

@@ -20,21 +20,24 @@ pub struct SetRecordKind {
     pub kind: RecordKind,
     /// The new settings, which replace all old settings.
     pub settings: RecordKindSettings,
-    /// Whether records of this kind are logins, which affects later logouts of all users and later
-    /// restores. `None` leaves the current declaration unchanged.
+    /// Whether records of this kind represent logins, such as web sessions. This decides how a
+    /// later logout of all users, or a later restore, treats them. `None` keeps the current
+    /// setting.
     pub logins: Option<bool>,
 }
 
 /// Settings that apply to all records of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RecordKindSettings {
-    /// How reads treat expired records. Applies to records that are put from now on.
+    /// Decides whether reads still return expired records. A change applies only to records that
+    /// are written afterwards.
     pub on_expiry: OnExpiry,
-    /// If set, callers must identify the guesser in a look-up, and misses are counted.
+    /// A rate limit against guessing keys. If set, each lookup must identify the end user who makes
+    /// it (the guesser), and lookups that find nothing are counted.
     pub attempts: Option<AttemptLimits>,
 }
 
-/// How reads treat expired records.
+/// Decides whether reads still return a record after it has expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum OnExpiry {
     /// Reads don't return expired records.
@@ -44,11 +47,12 @@ pub enum OnExpiry {
     Keep,
 }
 
-/// A rate limit on lookups that find no record, against guessing. The window begins with the first
-/// miss.
+/// A rate limit on misses, which are lookups that find no record. It protects short keys, such as
+/// user codes, against guessing. The rate limit's window begins with the first miss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptLimits {
-    /// Maximum misses per window for one guesser. Must be at least 1.
+    /// The maximum number of misses per window for one guesser, such as one session or IP address.
+    /// Must be at least 1.
     pub misses_per_guesser: u32,
     /// Maximum misses per window for the whole tenant. Must be at least `misses_per_guesser`. This
     /// also limits the number of counter rows.
@@ -57,8 +61,10 @@ pub struct AttemptLimits {
     pub window: DurationMs,
 }
 
-/// See [`Operation::PutRecord`]. Replacing a record preserves only its creation, its origin, and
-/// the positions at which its remaining index keys were added.
+/// See [`Operation::PutRecord`].
+///
+/// Replacing a record overwrites everything except when it was created, its origin, and the
+/// position at which each retained index key was added.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "PutRecord")]
 pub struct PutRecord {
@@ -68,16 +74,17 @@ pub struct PutRecord {
     pub key: KeyDigest,
     /// The condition that the key's current record must meet.
     pub when: PutWhen,
-    /// At most [`crate::limits::RECORD_VALUE_BYTES_MAX`]. The store does not interpret it; the
-    /// caller should seal it.
+    /// The record's value, at most [`crate::limits::RECORD_VALUE_BYTES_MAX`] bytes. The store does
+    /// not interpret it, and the caller should encrypt it.
     pub value: Bytes,
-    /// Its lifetime, at most [`crate::limits::RECORD_LIFETIME_MAX`]. `None`: it never expires,
-    /// which is only allowed for records without roots.
+    /// The record's lifetime, at most [`crate::limits::RECORD_LIFETIME_MAX`]. If neither this nor
+    /// `ends_at` is set, the record never expires, which is allowed only for records without roots.
     pub lifetime: Option<DurationMs>,
     /// Additional keys for finding the record, at most [`crate::limits::INDEX_KEYS_MAX`].
     /// Ascending, without duplicates.
     pub index: Vec<KeyDigest>,
-    /// The roots whose revocation ends the record.
+    /// The subject, session and other roots that the record belongs to. Revoking any of them also
+    /// revokes the record.
     pub roots: RecordRoots,
     /// The family that the record belongs to.
     pub family: Option<FamilyId>,
@@ -91,11 +98,12 @@ pub struct PutRecord {
     /// Idle lifetime: the record expires earlier if it is neither read nor updated for this long.
     /// At least 1 s.
     pub idle: Option<DurationMs>,
-    /// The record that this one is created from, consumed or not. In kinds that count misses, it
-    /// must have been consumed.
+    /// The record from which this record is derived. If the source record's kind has
+    /// [`AttemptLimits`], the source must already have been consumed. Otherwise it may be consumed
+    /// or not.
     pub made_from: Option<RecordKey>,
-    /// Position of the creation of the record to replace. A record that was created later under the
-    /// same key does not match.
+    /// If set, the existing record is replaced only if it was created at this position. This
+    /// protects a newer record that reuses the same key.
     pub created: Option<Position>,
 }
 
@@ -126,13 +134,13 @@ pub struct UpdateRecord {
     pub ends_at: Option<UnixMs>,
     /// New index keys, which replace all old ones. Ascending, without duplicates.
     pub index: Option<Vec<KeyDigest>>,
-    /// Position of the record's creation. A record that was created later under the same key does
-    /// not match.
+    /// If set, the record is updated only if it was created at this position. This protects a newer
+    /// record that reuses the same key.
     pub created: Option<Position>,
 }
 
 impl UpdateRecord {
-    /// An update that only restarts the record's idle lifetime.
+    /// Returns an update that only restarts the record's idle lifetime.
     #[inline]
     #[must_use]
     pub fn touch(kind: RecordKind, key: KeyDigest) -> Self {
@@ -189,13 +197,13 @@ impl RecordRoots {
     }
 }
 
-/// A value that is set when a record is created and that the consumer must provide: the client, the
-/// redirect URI, the PKCE challenge.
+/// A named value that is stored with a record, and that a caller must present again to consume the
+/// record. Examples are the client id, the redirect URI and the PKCE challenge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Precondition {
-    /// 1 to [`crate::limits::PRECONDITION_NAME_BYTES_MAX`] bytes.
+    /// The precondition's name, of 1 to [`crate::limits::PRECONDITION_NAME_BYTES_MAX`] bytes.
     pub name: Arc<str>,
-    /// Digest of its value.
+    /// The digest of the required value.
     pub digest: KeyDigest,
 }
 
@@ -209,8 +217,8 @@ pub struct DeleteRecord {
     pub key: KeyDigest,
     /// The version that the record must still have.
     pub version: Option<u64>,
-    /// Position of the record's creation. A record that was created later under the same key does
-    /// not match.
+    /// If set, the record is deleted only if it was created at this position. This protects a newer
+    /// record that reuses the same key.
     pub created: Option<Position>,
 }
 
@@ -242,16 +250,18 @@ pub struct Consume {
     pub kind: RecordKind,
     /// The record's key.
     pub key: KeyDigest,
-    /// Exactly the preconditions of the record. Sorted by name, names unique.
+    /// The values that the caller presents, which must match the record's preconditions exactly.
+    /// They must be sorted by name, without duplicate names.
     pub preconditions: Vec<Precondition>,
-    /// The caller, in kinds that count misses: digest of a session or an address.
+    /// For kinds with [`AttemptLimits`], identifies whose rate limit a miss counts against. It is
+    /// the digest of a session id or an IP address.
     pub guesser: Option<KeyDigest>,
     /// The family that will be created from the record. It is saved with the consumed record.
     pub family: Option<FamilyId>,
-    /// If the record was consumed before, this command revokes what was created from it: its
-    /// family, the family's access tokens, and everything that belongs to the record's grant.
+    /// Whether presenting an already consumed record revokes everything that was created from it:
+    /// its family, the family's access tokens, and everything that belongs to the record's grant.
     pub revoke_on_replay: bool,
-    /// Whether later reads still return the value.
+    /// Whether reads still return the record's value after it has been consumed.
     pub keep_value: bool,
 }
 
@@ -263,7 +273,7 @@ pub struct SeenOnce {
     pub kind: RecordKind,
     /// The issuer that chose the proof's id (`iss`).
     pub issuer: IssuerId,
-    /// Digest of its id (`jti`).
+    /// The digest of the proof's id (`jti`).
     pub key: KeyDigest,
     /// When the proof expires (`exp`).
     pub expires_at: UnixMs,
@@ -278,7 +288,8 @@ pub struct LookUpRecord {
     pub kind: RecordKind,
     /// The record's key, or one of its index keys.
     pub by: RecordName,
-    /// The caller: digest of a session or an address.
+    /// Identifies whose rate limit a miss counts against. It is the digest of a session id or an IP
+    /// address.
     pub guesser: KeyDigest,
 }
 

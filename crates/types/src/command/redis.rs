@@ -1,8 +1,8 @@
 //! `RunKeys`: runs commands of the Redis protocol on a tenant's keys.
 //!
-//! A node [parses](parse) what a client has sent, so no entry contains a command with wrong syntax.
-//! Relative lifetimes stay relative: they count from the entry's stamp. Random numbers come from
-//! the node.
+//! A node [parses](RedisCommandSpec::parse) a client's command before proposing it, so the log
+//! never contains a syntax error. All replicas must get the same result. Therefore a relative TTL
+//! counts from the log entry's timestamp, and the proposing node supplies any random numbers.
 
 mod any;
 mod args;
@@ -44,17 +44,18 @@ pub use string::{EndChange, SetAnswer, SetText, SetWhen, TextCommand};
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "RunKeys")]
 pub struct RunKeys {
-    /// The database: below [`crate::limits::KEY_DATABASES`], or [`Self::SCRIPTS_DB`].
+    /// The number of the Redis database: below [`crate::limits::KEY_DATABASES`], or
+    /// [`Self::SCRIPTS_DB`].
     pub db: u8,
     /// Preconditions on keys. If any guard fails, no command runs.
     pub guards: Vec<RedisKeyGuard>,
     /// The commands, in order.
     pub steps: Vec<RedisCommand>,
-    /// Whether to run nothing, instead of only the first steps, if the replies exceed their size
-    /// limit.
+    /// Decides what happens if the replies exceed their size limit. If true, no command takes
+    /// effect. If false, the first commands run, and the others don't.
     pub whole: bool,
-    /// The subject that owns each key after the steps. Nodes set this only while the cluster's
-    /// level doesn't support owner rules.
+    /// Pairs of a key and the subject that owns it after the commands have run. Nodes use this
+    /// field only while the cluster's level is too low for `owner_rules`.
     pub owners: Vec<(Bytes, SubjectId)>,
     /// Rules that extract the owning subject from the value of a changed key.
     pub owner_rules: Vec<OwnerRule>,
@@ -87,7 +88,7 @@ impl RunKeys {
     }
 }
 
-/// A key that must not have changed.
+/// A precondition that a Redis key has not changed since it was read, as with `WATCH`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RedisKeyGuard {
     /// The key's name.
@@ -115,10 +116,10 @@ pub enum RedisCommand {
     Field(FieldCommand),
 }
 
-/// A step of `HSCAN`, `SSCAN` or `ZSCAN`.
+/// The arguments of one call of `HSCAN`, `SSCAN` or `ZSCAN`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MemberScan {
-    /// The key.
+    /// The key of the hash, set or sorted set to scan.
     pub name: Bytes,
     /// The glob pattern that member names must match.
     pub pattern: Option<Bytes>,
@@ -142,7 +143,8 @@ impl RedisCommand {
         matches!(self, Self::Any(AnyCommand::Flush { .. }))
     }
 
-    /// Returns the keys that the command writes only if the key or its field doesn't exist.
+    /// Returns the keys that the command writes conditionally, as `SETNX` and `HSETNX` do: only if
+    /// the key or the hash field doesn't exist yet.
     pub fn created_if_absent(&self) -> Vec<&Bytes> {
         match self {
             Self::Text(TextCommand::Set(set)) if set.when == SetWhen::Absent => vec![&set.name],
@@ -191,13 +193,14 @@ pub struct RedisCommandSpec {
     pub arity: i64,
     /// Whether the command can change keys.
     pub writes: bool,
-    /// Indexes of its first and last key, and the distance between two keys. A negative index
-    /// counts from the end.
+    /// The argument indexes of the first and the last key, and the step between keys, as in Redis'
+    /// `COMMAND INFO`. A negative index counts from the end.
     pub keys: [i64; 3],
     parse: fn(&mut Args<'_>) -> Parsed,
 }
 
-/// Defines the table of a module's commands: name, arity, whether it writes, keys, parser.
+/// Defines a module's `COMMANDS` table. Each line has the command's name, its arity, `reads` or
+/// `writes`, its key indexes as `[first last step]`, and its parser.
 macro_rules! commands {
     ($(
         $name:literal $arity:literal $access:ident [$first:literal $last:literal $step:literal]
@@ -236,7 +239,7 @@ impl RedisCommandSpec {
         COMMANDS_BY_NAME.get(name).copied()
     }
 
-    /// All commands, in the order of their names.
+    /// Returns all commands, sorted by name.
     pub fn all() -> impl ExactSizeIterator<Item = &'static Self> {
         COMMANDS_BY_NAME.values().copied()
     }
@@ -254,7 +257,10 @@ impl RedisCommandSpec {
         let [first, last, step] = self.keys;
         let last = if last < 0 { last + argv.len() as i64 } else { last };
         let to_index = |index: i64| usize::try_from(index).unwrap_or(usize::MAX);
+
         let argv = argv.iter().take(to_index(last).saturating_add(1)).skip(to_index(first));
+
+        // A first index of 0 means that the command takes no keys.
         let count = if first == 0 { 0 } else { usize::MAX };
         argv.step_by(to_index(step).max(1)).take(count)
     }
@@ -272,6 +278,7 @@ impl RedisCommandSpec {
         if !self.accepts_arity(arguments.len() + 1) {
             return Err(RedisError::arity(self.name));
         }
+
         let mut args = Args::new(self.name, arguments, seed);
         let command = (self.parse)(&mut args)?;
         args.is_empty().then_some(command).ok_or(RedisError::Syntax)
@@ -293,6 +300,7 @@ mod tests {
             crate::command::redis::set::COMMANDS,
             crate::command::redis::sorted_set::COMMANDS,
         ];
+
         assert_eq!(
             tables.iter().map(|table| table.len()).sum::<usize>(),
             RedisCommandSpec::all().len()
@@ -309,6 +317,7 @@ mod tests {
             let found = RedisCommandSpec::find(&name).unwrap().names(&argv);
             found.map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
         };
+
         assert_eq!(names("GET a"), ["a"]);
         assert_eq!(names("MSET a 1 b 2"), ["a", "b"]);
         assert_eq!(names("DEL a b c"), ["a", "b", "c"]);

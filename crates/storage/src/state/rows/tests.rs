@@ -34,10 +34,12 @@ impl Model {
         Self { state, rows: BTreeMap::new(), digest: 0 }
     }
 
-    /// Writes values of these lengths in one entry.
+    /// Applies one log entry to the state and the expected rows. Each write is a key with the
+    /// length of its new value, or with `None` to remove the row.
     fn write(&mut self, writes: impl Iterator<Item = (Bytes, Option<usize>)>) {
         let index = self.state.marker().map_or(1, |marker| marker.index + 1);
         let mut changes = self.state.begin().unwrap();
+
         for (key, len) in writes {
             let old = self.rows.remove(&key).map_or(0, |old| row_digest(&key, &old));
             self.digest = self.digest.wrapping_sub(old);
@@ -48,9 +50,12 @@ impl Model {
                 self.rows.insert(key, value.into());
             }
         }
+
         changes.commit(Marker { index, rows: self.digest, opaque: Bytes::new() });
     }
 
+    /// Writes 4,000 rows of `len` bytes, or removes them if `len` is `None`. Then builds a base
+    /// file.
     fn fill(&mut self, kind: u8, len: Option<usize>) {
         self.write((0..4_000).map(|number| (key(kind, number), len)));
         self.state.checkpoint(&|_| Ok(())).unwrap();
@@ -78,11 +83,13 @@ impl Model {
                 random.random_bool(put_probability).then(|| random.random_range(0..len_max)),
             )
         }));
+
         let [probe, from] = [0; 2].map(|_| key(kind, random.random_range(0..400)));
         assert!(
             self.state.view().get(&probe).unwrap().as_ref() == self.rows.get(&probe),
             "{probe:?}"
         );
+
         let found = self.state.view().scan(&from, &[0xff], 30).unwrap();
         assert!(found.iter().map(|(key, value)| (key, value)).eq(self.rows.range(from..).take(30)));
     }
@@ -92,7 +99,9 @@ impl Model {
 fn uncached_rows_are_read_within_the_memory_limit() {
     let mut model = Model::new(256 << 10);
     model.fill(WARM, Some(250));
+
     for number in 0..4_000_u32 {
+        // 2,473 is coprime to 4,000, so this visits every row once, in scattered order.
         let key = key(WARM, (number * 2_473 % 4_000) as u16);
         assert_eq!(model.state.view().get(&key).unwrap().as_ref(), model.rows.get(&key));
         assert!(model.table_bytes() < 300 << 10, "{}", model.table_bytes());
@@ -103,6 +112,7 @@ fn uncached_rows_are_read_within_the_memory_limit() {
 fn reading_each_cold_row_once_does_not_fill_the_memory() {
     let mut model = Model::new(1 << 30);
     model.fill(COLD, Some(250));
+
     for (key, value) in &model.rows {
         assert_eq!(model.state.view().get(key).unwrap().as_ref(), Some(value));
     }
@@ -115,7 +125,9 @@ fn large_values_evict_small_rows_even_if_recently_used() {
     let mut model = Model::new(1 << 20);
     model.write((0..8).map(|number| (key(LARGE, number), Some(400 << 10))));
     model.fill(WARM, Some(250));
+    // The scan loads the small rows, and marks them as recently used.
     model.state.view().scan(&[WARM], &[COLD], 4_000).unwrap();
+
     for number in 0..8 {
         assert!(model.state.view().get(&key(LARGE, number)).unwrap().is_some());
         assert!(model.table_bytes() < 3 << 19, "{}", model.table_bytes());
@@ -126,10 +138,13 @@ fn large_values_evict_small_rows_even_if_recently_used() {
 fn space_reserved_for_next_base_includes_rows_removed_after_checkpoint() {
     let mut model = Model::new(1 << 30);
     model.write([(key(WARM, 0), Some(100_000))].into_iter());
+
+    // The row is removed after the freeze, so the checkpoint and the next base still contain it.
     model.state.inner.layers.write().freeze();
     model.write([(key(WARM, 0), None)].into_iter());
     model.state.checkpoint(&|_| Ok(())).unwrap();
     assert!(model.state.reserved_disk_bytes().load(Ordering::Relaxed) > 100_000);
+
     model.state.build_base().unwrap();
     assert_eq!(model.state.layers().changes().bytes, 0);
 }
@@ -139,14 +154,18 @@ fn new_base_evicts_only_cold_rows_and_removals() {
     let mut model = Model::new(1 << 30);
     model.fill(COLD, Some(250));
     assert!(model.in_memory(COLD) < 200);
+
+    // Warm rows stay cached across new base files, without a second copy.
     for len in [200, 250] {
         model.fill(WARM, Some(len));
         assert_eq!(model.in_memory(WARM), 4_000);
         assert!(model.table_bytes() < 4_000 * len * 3 / 2, "{}", model.table_bytes());
     }
+
+    // Read half of the cold rows, and remove all warm rows.
     model.state.view().scan(&key(COLD, 0), &[0xff], 2_000).unwrap();
     model.fill(WARM, None);
-    assert!((1_900..2_300).contains(&model.in_memory(COLD)), "those in use stay");
+    assert!((1_900..2_300).contains(&model.in_memory(COLD)), "recently read cold rows must stay cached");
     assert_eq!(model.state.layers().rows().table().range((&[WARM], Some(&[COLD]))).count(), 0);
 }
 
@@ -178,10 +197,12 @@ fn reads_match_model_during_concurrent_eviction_and_base_builds() {
             std::thread::yield_now();
         }
     };
+
     std::thread::scope(|scope| {
         scope.spawn(|| repeat(|state| drop(state.checkpoint(&|_| Ok(())).unwrap())));
         scope.spawn(|| repeat(|state| drop(state.build_base().unwrap())));
         scope.spawn(|| repeat(|state| drop(state.view().scan(&[WARM], &[0xff], 99).unwrap())));
+
         let stepped = scope.spawn(|| (0..1_000).for_each(|_| model.step(&mut random))).join();
         is_done.store(true, Ordering::Relaxed);
         stepped.unwrap();

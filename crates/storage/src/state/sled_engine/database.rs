@@ -1,4 +1,4 @@
-//! A sled database of rows, whose errors, panics and hangs don't harm the node.
+//! Wraps a sled database of rows, and shields the node from sled's errors, panics and hangs.
 //!
 //! sled's periodic flush is off, so that a disk error surfaces in [`Database::write`]. Its atomic
 //! batches are not used, because they block the readers of every database in the process.
@@ -21,7 +21,7 @@ use crate::history::database::{open_sled, run_with_timeout};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for writing one batch, and for closing.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A batch is full at this size of its keys and values.
+/// A batch is full once its keys and values add up to this many bytes.
 const BATCH_BYTES: usize = if cfg!(test) { 1 << 10 } else { 512 << 10 };
 
 /// Rows to write, where `None` is a removal.
@@ -44,7 +44,7 @@ impl Batch {
 
 /// An open database. After its first failure, it must be discarded.
 pub(in crate::state) struct Database {
-    /// `None` only while it is being dropped.
+    /// `None` only while the `Database` is being dropped.
     db: Option<sled::Db>,
     digest: Mutex<u128>,
     failure: OnceLock<String>,
@@ -56,6 +56,7 @@ impl Database {
     pub(super) fn open(dir: PathBuf, cache_bytes: usize, digest: u128) -> io::Result<Self> {
         RealDisk.create_dir_all(&dir)?;
         RealDisk.make_private(&dir)?;
+
         let db = with_timeout(OPEN_TIMEOUT, move || {
             let db = open_sled(&dir, cache_bytes as u64, None)?;
             let actual = db.iter().try_fold(0_u128, |sum, row| {
@@ -64,14 +65,17 @@ impl Database {
             if actual != digest {
                 return Err(io::Error::other("some rows were altered or lost"));
             }
+
             db.flush()?;
             Ok(db)
         })?;
+
         Ok(Self { db: Some(db), digest: Mutex::new(digest), failure: OnceLock::new() })
     }
 
-    /// The sum of the rows' digests. Each write subtracts the value that sled returns as replaced,
-    /// so the sum goes wrong if sled has altered or lost that value.
+    /// Returns the sum of the rows' digests. Each write subtracts the digest of the old value that
+    /// sled returns. If sled has corrupted or lost that value, the sum no longer matches the
+    /// state's digest, which reveals the corruption.
     pub(super) fn digest(&self) -> u128 {
         *self.digest.lock()
     }
@@ -84,6 +88,7 @@ impl Database {
     /// Writes a batch, neither atomically nor durably.
     pub(super) fn write(&self, batch: Batch) -> io::Result<()> {
         self.check()?;
+
         let db = self.db().clone();
         let mut digest = self.digest();
         let outcome = with_timeout(WRITE_TIMEOUT, move || {
@@ -96,9 +101,11 @@ impl Database {
                     .wrapping_add(value.map_or(0, |value| row_digest(&key, &value)))
                     .wrapping_sub(replaced.map_or(0, |value| row_digest(&key, &value)));
             }
+
             db.flush()?;
             Ok(digest)
         });
+
         *self.digest.lock() = outcome.inspect_err(|error| self.fail(error.to_string()))?;
         Ok(())
     }
@@ -115,8 +122,9 @@ impl Database {
 
     fn fail(&self, failure: String) {
         if self.failure.set(failure).is_ok() {
-            // sled wakes its waiting threads before it records a failed write, so a reader may go
-            // back to sleep forever. A flush finds the error, and wakes them again.
+            // Works around a race in sled. It wakes its waiting threads before it records a failed
+            // write, so a reader may miss the error and go back to sleep forever. A flush detects
+            // the error, and wakes those threads again.
             let db = self.db().clone();
             let _ = background::start("jeton-sled", move || drop(db.flush()));
         }
@@ -129,7 +137,7 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        // sled panics if its last sync fails.
+        // Drop the database on another thread, because sled panics if its final fsync fails.
         let db = self.db.take();
         let _ = run_with_timeout(WRITE_TIMEOUT, move || drop(db));
     }

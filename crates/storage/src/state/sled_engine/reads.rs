@@ -11,7 +11,8 @@ use crate::state::error::RowsError;
 use crate::state::packed::{Row, WriteNumber};
 use crate::state::rows::{ReadMode, Rows};
 
-/// Rows that a scan reads from sled before it locks the table: about one of sled's pages.
+/// The number of rows that a scan reads from sled at a time, before it merges them with the table's
+/// changes. This is about one sled page.
 const SCAN_PAGE_ROWS: usize = 16;
 
 impl Database {
@@ -26,14 +27,17 @@ impl Database {
         if let Some(row) = rows.read_table().get(key).filter(|row| row.number > checkpointed) {
             return Ok(row.value.map(Bytes::copy_from_slice));
         }
+
         require_disk(mode)?;
         match self.read(|db| db.get(key)) {
             Some(value) => Ok(value.as_deref().map(Bytes::copy_from_slice)),
+            // sled has failed, so fall back to the native engine.
             None => rows.get(key, mode),
         }
     }
 
-    /// Passes the rows with `from <= key < to` to `visitor`, in order. Removals may be included.
+    /// Passes the rows with `from <= key < to` to `visitor`, in key order. The visitor may also
+    /// receive tombstones.
     pub(in crate::state) fn visit(
         &self,
         rows: &Rows,
@@ -48,23 +52,29 @@ impl Database {
             let page: Option<Vec<_>> =
                 self.read(|db| db.range(&from[..]..to).take(SCAN_PAGE_ROWS).collect());
             let Some(page) = page else { return rows.visit((&from, to), mode, visitor) };
+
+            // A full page covers the range up to its last key. A shorter page covers all the rest.
             let last = page.get(SCAN_PAGE_ROWS - 1);
             let end = last.map_or_else(|| to.to_vec(), |(key, _)| key_after(key));
+
             let table = rows.read_table();
-            // Older removals are included, so that the caller learns to skip long runs of them.
+            // Include checkpointed tombstones, too. The caller counts them, and records a long run
+            // as a gap that later scans skip.
             let changes = table
                 .range((&from, Some(&end)))
                 .filter(|row| row.number > checkpointed || row.value.is_none());
             if merge(&page, changes, &mut visitor).is_break() {
                 break;
             }
+
             from = end;
         }
         Ok(())
     }
 }
 
-/// Passes the rows of both sources to `visitor`, in order of key. A change replaces a stored row.
+/// Merges a page of sled's rows with the table's changes, and passes the result to `visitor` in key
+/// order. A change replaces sled's row with the same key.
 fn merge<'r>(
     page: &[(IVec, IVec)],
     changes: impl Iterator<Item = Row<'r>>,
@@ -81,7 +91,7 @@ fn merge<'r>(
     changes.try_for_each(visitor)
 }
 
-/// Refuses callers that must not wait: sled can't restrict a read to its cache.
+/// Fails if `mode` forbids disk I/O, because sled can't restrict a read to its cache.
 fn require_disk(mode: ReadMode) -> Result<(), RowsError> {
     if mode == ReadMode::Disk { Ok(()) } else { Err(RowsError::WouldBlock) }
 }

@@ -1,5 +1,7 @@
-//! The seal of a cleanly closed database. sled may panic, hang or lose rows on torn or damaged
-//! files, so it gets to open only files that match their seal.
+//! The seal: a file with a checksum of all files of a cleanly closed sled database.
+//!
+//! sled may panic, hang or lose rows if its files are torn or corrupt. So the node opens a database
+//! only if its files match their seal.
 //!
 //! On disk, big endian: digest of the rows `u128` ‖ XXH3 of that digest and all files `u128`.
 
@@ -17,7 +19,8 @@ const BLOBS_DIR: &str = "blobs";
 const LOCK_ATTEMPTS: u32 = 1_000;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Syncs and seals the closed database in `dir`, whose rows have this digest.
+/// Waits until sled has released the closed database in `dir`, fsyncs its files, and writes the
+/// seal file. `digest` is the sum of the rows' digests.
 pub(super) fn write(dir: &Path, digest: u128) -> io::Result<()> {
     for _ in 0..LOCK_ATTEMPTS {
         // sled's threads hold this lock for as long as they may still write.
@@ -26,6 +29,7 @@ pub(super) fn write(dir: &Path, digest: u128) -> io::Result<()> {
         }
         std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
+
     Err(io::ErrorKind::TimedOut.into())
 }
 
@@ -36,19 +40,22 @@ pub(super) fn take(dir: &Path) -> io::Result<Option<u128>> {
     if !RealDisk.exists(&path)? {
         return Ok(None);
     }
+
     let seal = RealDisk.open_to_read(&path)?.read_all()?;
     RealDisk.remove(&path)?;
     RealDisk.sync_dir(dir)?;
+
     match seal.first_chunk().copied().map(u128::from_be_bytes) {
         Some(digest) if compute(dir, digest)? == seal => Ok(Some(digest)),
         _ => Err(io::Error::other("the files have changed since the node stopped")),
     }
 }
 
-/// Syncs the database's files, and returns their seal.
+/// Fsyncs and hashes the database's files, and returns the content of their seal file.
 fn compute(dir: &Path, digest: u128) -> io::Result<Vec<u8>> {
     let mut hasher = Xxh3::new();
     hasher.update(&digest.to_be_bytes());
+
     let mut buffer = vec![0; 256 << 10];
     for dir in [dir, &dir.join(BLOBS_DIR)] {
         for name in RealDisk.list(dir)?.iter().filter(|name| *name != BLOBS_DIR) {
@@ -63,5 +70,6 @@ fn compute(dir: &Path, digest: u128) -> io::Result<Vec<u8>> {
         }
         RealDisk.sync_dir(dir)?;
     }
+
     Ok([digest.to_be_bytes(), hasher.digest128().to_be_bytes()].concat())
 }

@@ -1,4 +1,5 @@
-//! The sled engine with interrupted conversions, damage, misread rows, full disks and erasure.
+//! Tests the sled engine: interrupted switches between engines, corrupt files and rows, full disks,
+//! and erasure.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ fn options(engine: StateEngine) -> StateOptions {
     StateOptions { engine, memory_bytes: 1 << 20, ..StateOptions::default() }
 }
 
-/// A state on the real disk, and the rows that it must have.
+/// A state on the real disk, together with a model of its expected rows.
 struct Node {
     state: State,
     model: BTreeMap<Bytes, Bytes>,
@@ -31,16 +32,19 @@ impl Node {
         let dir = tempfile::tempdir().unwrap();
         let (state, _) = State::open(Arc::new(RealDisk), dir.path(), options(engine)).unwrap();
         let mut node = Self { state, model: BTreeMap::new(), dir };
+
         node.write(0..rows, Some(b"the first value"));
         node.checkpoint();
         node.state.build_base().unwrap();
         node
     }
 
-    /// Applies an entry. Like the state machine, it updates the digest from the values it reads.
+    /// Applies a log entry that sets the numbered rows to `value`, or removes them if it is `None`.
+    /// Like the state machine, it updates the digest from the old values that it reads.
     fn write(&mut self, numbers: impl Iterator<Item = u16>, value: Option<&'static [u8]>) {
         let (index, mut rows) = self.state.marker().map_or((0, 0), |last| (last.index, last.rows));
         let mut changes = self.state.begin().unwrap();
+
         for key in numbers.map(key) {
             let old = changes.get(&key).unwrap();
             rows = rows.wrapping_sub(old.map_or(0, |old| row_digest(&key, &old)));
@@ -53,6 +57,7 @@ impl Node {
                 self.model.remove(&key[..]);
             }
         }
+
         changes.commit(Marker { index: index + 1, rows, opaque: Bytes::new() });
     }
 
@@ -60,7 +65,8 @@ impl Node {
         self.state.checkpoint(&|_| Ok(())).unwrap();
     }
 
-    /// Opens the directory again. Without an earlier `close`, it is as after a crash.
+    /// Reopens the state with `engine`. Unless the test has called `close` first, this simulates a
+    /// crash.
     fn restart(&mut self, engine: StateEngine) -> OpenReport {
         let opened = State::open(Arc::new(RealDisk), self.dir.path(), options(engine));
         let (state, report) = opened.unwrap();
@@ -76,6 +82,7 @@ impl Node {
         Arc::clone(&self.state.inner.sled.lock().database.as_ref().unwrap().0)
     }
 
+    /// Overwrites row 7 directly in sled, without updating any digest.
     fn plant_wrong_row(&self) {
         self.database().read(|db| db.insert(key(7), "wrong")).unwrap();
     }
@@ -88,13 +95,15 @@ impl Node {
     }
 }
 
-/// A row count that takes three fill steps to copy.
+/// Enough rows that copying them into sled takes three maintenance steps.
 const MANY_ROWS: u16 = 2_600;
 
 #[test]
 fn writes_during_a_conversion_reach_sled_and_a_clean_restart_rebuilds_nothing() {
     let mut node = Node::new(Native, MANY_ROWS);
     node.restart(Sled);
+
+    // Opening ran the first of the three copy steps. Keep writing between the other two.
     for step in 0..2 {
         node.assert_served_by(Native);
         node.write((step..MANY_ROWS).step_by(7), Some(b"the second value"));
@@ -104,9 +113,12 @@ fn writes_during_a_conversion_reach_sled_and_a_clean_restart_rebuilds_nothing() 
         node.run_maintenance(1);
     }
     node.assert_served_by(Sled);
+
+    // While sled serves the reads, a new base file empties the in-memory table.
     node.checkpoint();
     node.state.build_base().unwrap();
     assert_eq!(node.state.layers().rows().read_table().range((&[], None)).count(), 0);
+
     node.state.close();
     assert_eq!(node.restart(Sled).findings, []);
     node.assert_served_by(Sled);
@@ -145,7 +157,9 @@ fn damaged_files_are_reported_and_rebuilt() {
     for (name, engine) in [("db", Sled), ("conf", Sled), (seal::SEAL_FILE, Sled), ("db", Native)] {
         node.state.close();
         let file = RealDisk.open(&node.state.sled_dir().join(name)).unwrap();
+        // Flip one bit of the file.
         file.write_at(&[file.read_all().unwrap()[9] ^ 1], 9).unwrap();
+
         assert!(node.restart(engine).rebuilt, "{name}");
         node.assert_served_by(engine);
     }
@@ -157,6 +171,7 @@ fn sealed_database_of_an_older_state_is_not_used() {
     node.state.close();
     node.write(0..9, None);
     node.checkpoint();
+
     assert_eq!(node.restart(Sled).findings, []);
     node.assert_served_by(Sled);
 }
@@ -174,11 +189,13 @@ fn wrong_row_is_found_at_the_next_start() {
 fn misread_row_makes_the_digests_of_two_engines_differ() {
     let mut nodes = [Sled, Native].map(|engine| Node::new(engine, 50));
     assert_eq!(nodes[0].state.marker(), nodes[1].state.marker());
+
     nodes[0].plant_wrong_row();
     for node in &mut nodes {
         node.write(7..8, Some(b"the second value"));
         node.checkpoint();
     }
+
     assert_ne!(nodes[0].state.marker(), nodes[1].state.marker());
     assert!(matches!(nodes[0].state.build_base(), Err(StateError::Digest { .. })));
 }
@@ -188,8 +205,11 @@ fn checkpoint_discards_a_database_with_a_wrong_digest() {
     let mut node = Node::new(Sled, 50);
     node.write(7..8, None);
     node.plant_wrong_row();
+
     node.checkpoint();
     node.assert_served_by(Native);
+
+    // The first step waits out the backoff, and the second rebuilds the database.
     node.run_maintenance(2);
     node.assert_served_by(Sled);
 }
@@ -202,8 +222,10 @@ fn reads_and_writes_continue_after_a_panic_or_a_full_disk() {
         let mut node = Node::new(Sled, 50);
         node.write(0..9, None);
         node.checkpoint();
+
         assert_eq!(node.database().read(fault), None);
         node.assert_served_by(Native);
+
         node.write(5..20, Some(b"the second value"));
         node.checkpoint();
         node.run_maintenance(2);
@@ -220,13 +242,16 @@ fn erased_bytes_leave_the_database_file_on_request_or_after_a_day() {
         let bytes = RealDisk.open(&path).unwrap().read_all().unwrap();
         memchr::memmem::find(&bytes, NAME).is_some()
     };
+
     for is_requested in [true, false] {
+        // Write the name and remove it again. Its bytes remain in sled's file.
         for value in [Some(NAME), None] {
             node.write(7..8, value);
             node.checkpoint();
         }
         node.state.build_base().unwrap();
         assert!(file_has_name());
+
         if is_requested {
             node.state.remove_older_files().unwrap();
             assert!(!node.state.sled_dir().exists());
@@ -252,12 +277,14 @@ fn encryption_is_refused() {
 #[ignore = "not a test: the process that another test starts with a limit on file sizes"]
 fn child_process() {
     let mut node = Node::new(Sled, 50);
+    // Write until sled exceeds the file size limit, and the node discards the database.
     let has_failed = (0..100).any(|round| {
         node.write(0..20, Some(&[7; 600][round..]));
         node.checkpoint();
         !node.state.sled_dir().exists()
     });
     assert!(has_failed);
+
     node.assert_served_by(Native);
     node.run_maintenance(2);
     node.assert_served_by(Sled);
@@ -265,6 +292,8 @@ fn child_process() {
 
 #[test]
 fn database_is_rebuilt_after_the_kernel_refuses_a_write() {
+    // Limit the child's file size. With SIGXFSZ ignored, a write beyond the limit returns an error
+    // instead of killing the process.
     let output = std::process::Command::new("sh")
         .args(["-c", "trap '' XFSZ; ulimit -f 400; exec \"$@\"", "sh"])
         .arg(std::env::current_exe().unwrap())

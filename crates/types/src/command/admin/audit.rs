@@ -1,4 +1,5 @@
-//! The progress of an audit log, as its node reports it.
+//! The command with which a node stores the latest line of its audit log in the cluster. The lines
+//! of an audit log are linked by a chain of MACs.
 
 use std::fmt;
 
@@ -14,7 +15,7 @@ use crate::text::hex;
 pub struct ChainId(pub [u8; 8]);
 
 impl ChainId {
-    /// The id of the chain with this key.
+    /// Derives the id of the MAC chain that uses `key`.
     #[must_use]
     pub fn from_key(key: &KeyMaterial) -> Self {
         Self(first_bytes(&Sha256::digest(key.0)))
@@ -36,12 +37,12 @@ impl fmt::Debug for ChainId {
 /// See [`crate::command::Operation::NoteAudit`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoteAudit {
-    /// The node that writes the chain.
+    /// The id of the node that writes the audit log.
     pub node: u64,
-    /// The key of the chain.
+    /// The key with which the MACs of the audit log's lines are computed.
     pub key: KeyMaterial,
-    /// Sequence number of the chain's last line.
+    /// The sequence number of the audit log's latest line.
     pub sequence: u64,
-    /// The MAC of the chain's last line.
+    /// The MAC of the audit log's latest line.
     pub code: Mac,
 }

@@ -12,17 +12,17 @@ use crate::limits;
 /// A set of permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
-    /// Use tokens, sessions, records and locks.
+    /// May use tokens, sessions, records and locks.
     AuthServer,
-    /// Check access tokens, and watch revocations.
+    /// May check access tokens, and watch revocations.
     ResourceServer,
-    /// Read listings. Can't change anything, and can't read the secrets that callers store.
+    /// May read listings, but can't change anything or read the secrets that callers store.
     Auditor,
-    /// Create backups.
+    /// May create backups.
     Backup,
-    /// Manage members, tenants, settings and identities, but no tokens.
+    /// May manage members, tenants, settings and identities, but has no access to tokens.
     Operator,
-    /// Find users and end their logins.
+    /// May look up users and revoke their logins.
     Support,
 }
 
@@ -50,7 +50,8 @@ impl Role {
         }
     }
 
-    /// Whether the role can be granted for a single tenant.
+    /// Returns whether the role can be granted for a single tenant. The other roles always apply to
+    /// the whole cluster.
     #[must_use]
     pub fn is_of_tenants(self) -> bool {
         !matches!(self, Self::Backup | Self::Operator)
@@ -66,7 +67,7 @@ pub struct Grant {
     pub tenant: Option<TenantId>,
 }
 
-/// SHA-256 of a key's text. Keys are random, so a hash does not reveal its key.
+/// The SHA-256 hash of an API key. API keys are random, so a key can't be guessed from its hash.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Deserialize)]
 pub struct KeyHash(pub [u8; 32]);
 
@@ -89,7 +90,8 @@ pub struct ApiKey {
 /// An identity that may call the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// DNS names or URIs. The caller's certificate must contain one of them.
+    /// The DNS names or URIs that authenticate this identity. A caller's TLS client certificate
+    /// must contain one of them.
     pub certificates: Vec<Arc<str>>,
     /// The API keys, oldest first.
     pub keys: Vec<ApiKey>,
@@ -121,16 +123,19 @@ impl SetIdentity {
     pub fn check(&self) -> Result<(), Violation> {
         let Some(identity) = &self.identity else { return Ok(()) };
         let Identity { certificates, keys, grants } = identity;
+
         check_count("certificates", certificates.len(), limits::IDENTITY_CERTIFICATES_MAX)?;
         check_count("keys", keys.len(), limits::IDENTITY_KEYS_MAX)?;
         check_count("grants", grants.len(), limits::IDENTITY_GRANTS_MAX)?;
+
         for name in certificates {
             let is_invalid = |c: char| c.is_whitespace() || c.is_control();
             if name.is_empty() || name.len() > limits::ID_BYTES_MAX || name.contains(is_invalid) {
-                let problem = "contains no name of a certificate: write its DNS name or its URI";
+                let problem = "contains an invalid name: use the certificate's DNS name or URI";
                 return Err(Violation::new("certificates", problem));
             }
         }
+
         for grant in grants {
             if grant.tenant.is_some() && !grant.role.is_of_tenants() {
                 let role = grant.role.name();
@@ -139,11 +144,12 @@ impl SetIdentity {
                 return Err(Violation::new("grants", problem));
             }
         }
+
         Ok(())
     }
 }
 
-/// A stored identity.
+/// An identity as it is stored, together with its version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptIdentity {
     /// The identity.

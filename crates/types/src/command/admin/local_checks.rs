@@ -1,4 +1,5 @@
-//! The command that turns local checks on and off.
+//! The command that configures local checks: checks that a node serves from its own state, without
+//! contacting a quorum.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,7 @@ pub enum SetLocalChecks {
     Off,
     /// Nodes check access tokens, sessions and records of the given kinds from their local state.
     On(Vec<RecordKind>),
-    /// Adds a kind of records, but only while local checks are on.
+    /// Adds a record kind to the kinds that nodes check locally. This takes effect only if local
+    /// checks are already on.
     AddKind(RecordKind),
 }

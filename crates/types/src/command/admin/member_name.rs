@@ -1,4 +1,4 @@
-//! The name in a member's certificate.
+//! The command that registers the name that a member's TLS certificate must contain.
 
 use std::sync::Arc;
 
@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 /// See [`crate::command::Operation::NameMember`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameMember {
-    /// The member's number.
+    /// The member's node id.
     pub member: u64,
-    /// A DNS name or URI; `None` removes the current one.
+    /// The DNS name or URI that the member's certificate must contain. `None` removes the
+    /// registered name.
     pub name: Option<Arc<str>>,
 }

@@ -10,15 +10,15 @@ use crate::command::check::check_count;
 use crate::ids::{ClientId, RecordKind, TenantId};
 use crate::limits;
 
-/// The tokens that a client may use an endpoint for.
+/// Selects the tokens that an OAuth client may revoke or introspect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Reach {
-    /// None: the client can't use the endpoint.
+    /// No tokens: the client may not use the endpoint at all.
     #[default]
     None,
     /// Tokens that were issued to the client itself.
     Own,
-    /// All tokens of its tenant.
+    /// All tokens of the client's tenant.
     Any,
 }
 
@@ -51,8 +51,9 @@ pub enum OauthKind {
     Confidential,
     /// A client that can't keep a secret, such as an app. It may revoke its own tokens.
     Public,
-    /// A server that treats every active token as an access token. Introspection therefore reports
-    /// other token types, and tokens for another audience, as inactive.
+    /// A resource server, which would accept any active token as an access token. To prevent that,
+    /// introspection reports refresh tokens and other token types to it as inactive, as well as
+    /// tokens for another audience.
     ResourceServer {
         /// The server's name in the `aud` claim.
         audience: Arc<str>,
@@ -68,7 +69,7 @@ pub struct OauthClient {
     pub revoke: Reach,
     /// The tokens that the client may introspect.
     pub introspect: Reach,
-    /// The kind of records in which its tenant stores reference access tokens.
+    /// The record kind in which the client's tenant stores its reference access tokens.
     pub access_token_kind: Option<RecordKind>,
     /// The client secrets, oldest first.
     pub secrets: Vec<ApiKey>,
@@ -96,16 +97,21 @@ impl SetOauthClient {
         let Some(client) = &self.client else { return Ok(()) };
         let OauthClient { kind, revoke, introspect, access_token_kind, secrets } = client;
         let invalid = |field: &str, problem: &str| Err(Violation::new(field, problem));
+
         check_count("secrets", secrets.len(), limits::OAUTH_SECRETS_MAX)?;
+
+        // A duplicate is dangerous: removing one copy would leave the secret valid.
         let is_duplicate = |(index, secret): (usize, &ApiKey)| {
             secrets[..index].iter().any(|earlier| earlier.hash == secret.hash)
         };
         if secrets.iter().enumerate().any(is_duplicate) {
-            return invalid("secrets", "hold one twice: whoever ends it would leave the other");
+            return invalid("secrets", "contain a duplicate: give each secret only once");
         }
+
         if (*revoke, *introspect) == (Reach::None, Reach::None) {
             return invalid("revoke", "is \"none\", as introspect is: it may do nothing");
         }
+
         match kind {
             OauthKind::Public if *revoke == Reach::Any || *introspect != Reach::None => {
                 invalid("kind", "is \"public\": it may revoke its own tokens, and nothing else")
@@ -116,7 +122,7 @@ impl SetOauthClient {
             OauthKind::ResourceServer { audience }
                 if audience.is_empty() || audience.len() > limits::ID_BYTES_MAX =>
             {
-                invalid("audience", "must have 1 to 256 bytes: what its tokens name in aud")
+                invalid("audience", "must have 1 to 256 bytes: use the aud claim of its tokens")
             }
             OauthKind::ResourceServer { .. } if access_token_kind.is_none() => {
                 let problem = "is missing: a resource server sees access tokens only, so name the \
@@ -128,7 +134,7 @@ impl SetOauthClient {
     }
 }
 
-/// A stored client.
+/// An OAuth client as it is stored, together with its version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptOauthClient {
     /// The client.

@@ -31,10 +31,13 @@ pub enum AnyCommand {
     Copy { from: Bytes, to: Bytes, replace: bool },
     /// `FLUSHDB`, `FLUSHALL`.
     Flush { all: bool },
-    /// `PUBLISH`, `SPUBLISH`. The node that proposes it counts the `receivers`.
+    /// `PUBLISH`, `SPUBLISH`. `receivers` is the number of subscribers, which the proposing node
+    /// fills in.
     Publish { message: ChannelMessage, receivers: u32 },
-    /// `JETON.ADOPT`: the key's value at the end of this entry is a session that began at `since`
-    /// or later, in another store or before there were rules.
+    /// `JETON.ADOPT`: declares that the key holds an existing web session, which began in another
+    /// store or before owner rules were configured. `since` is the earliest time at which the
+    /// session may have begun. The declaration applies to the key's value at the end of this log
+    /// entry.
     Adopt { name: Bytes, since: UnixMs },
 }
 
@@ -43,7 +46,8 @@ pub enum AnyCommand {
 pub struct ChannelMessage {
     pub channel: Bytes,
     pub text: Bytes,
-    /// The channels of `SPUBLISH` are separate from the others.
+    /// Whether the message was sent with `SPUBLISH`, whose channels are separate from those of
+    /// `PUBLISH`.
     pub is_sharded: bool,
 }
 
@@ -110,7 +114,9 @@ fn end_time(args: &mut Args<'_>, in_seconds: bool) -> Parsed {
 
 fn set_end(args: &mut Args<'_>, unit: &str) -> Parsed {
     let name = args.text()?;
+    // There is no minimum: a negative expiry is valid, and deletes the key.
     let end = args.expiry(unit, i64::MIN)?;
+
     let [mut absent, mut present, mut later, mut earlier] = [false; 4];
     while let Some(option) = args.option() {
         match &*option {
@@ -121,6 +127,7 @@ fn set_end(args: &mut Args<'_>, unit: &str) -> Parsed {
             other => return Err(RedisError::new(&format!("ERR Unsupported option {other}"))),
         }
     }
+
     let when = match (absent, present, later, earlier) {
         (true, false, false, false) => EndWhen::Absent,
         (true, ..) => {
@@ -137,6 +144,7 @@ fn set_end(args: &mut Args<'_>, unit: &str) -> Parsed {
         (_, true, ..) => EndWhen::Present,
         _ => EndWhen::Always,
     };
+
     Ok(AnyCommand::SetEnd { name, end, when }.into())
 }
 
@@ -147,6 +155,7 @@ fn rename(args: &mut Args<'_>, only_new: bool) -> Parsed {
 fn copy(args: &mut Args<'_>) -> Parsed {
     let from = args.text()?;
     let to = args.text()?;
+
     if from == to {
         return Err(RedisError::new("ERR source and destination objects are the same"));
     }
@@ -155,11 +164,13 @@ fn copy(args: &mut Args<'_>) -> Parsed {
             "ERR Jeton copies keys within one database only: leave DB out",
         ));
     }
+
     Ok(AnyCommand::Copy { from, to, replace: args.skip("REPLACE") }.into())
 }
 
 fn flush(args: &mut Args<'_>, all: bool) -> Parsed {
-    // Both modes are ignored: a flush always takes effect at once, and frees memory later.
+    // `ASYNC` and `SYNC` are accepted but ignored. A flush always takes effect at once, and frees
+    // its memory later.
     let _ = args.skip("ASYNC") || args.skip("SYNC");
     Ok(AnyCommand::Flush { all }.into())
 }

@@ -6,7 +6,8 @@ use super::{MemberScan, NewEnd, RedisError};
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 
-/// The longest TTL in milliseconds. Adding the current time to it can't overflow an `i64`.
+/// The longest TTL in milliseconds. The subtracted number is the end of the year 9999, so adding
+/// the current time to a TTL can't overflow an `i64`.
 const TTL_MS_MAX: i64 = i64::MAX - 253_402_300_799_999;
 
 /// A cursor over the arguments of a command.
@@ -48,7 +49,7 @@ impl<'a> Args<'a> {
         Ok(taken.to_vec())
     }
 
-    /// All remaining arguments, which must be pairs.
+    /// Takes all remaining arguments as pairs. Fails if there are none, or if their number is odd.
     pub(super) fn pairs(&mut self) -> Result<Vec<(Bytes, Bytes)>, RedisError> {
         let (pairs, rest) = std::mem::take(&mut self.rest).as_chunks::<2>();
         if pairs.is_empty() || !rest.is_empty() {
@@ -66,7 +67,8 @@ impl<'a> Args<'a> {
         u64::try_from(self.int()?).map_err(|_| RedisError::NotPositive)
     }
 
-    /// Parses the non-negative value of `option`.
+    /// Parses the next argument as a non-negative integer. `option` is the name to use in the error
+    /// message.
     pub(super) fn natural(&mut self, option: &str) -> Result<u64, RedisError> {
         let number = integer(self.next()?).and_then(|number| u64::try_from(number).ok());
         number.ok_or_else(|| RedisError::new(&format!("ERR {option} can't be negative")))
@@ -83,6 +85,7 @@ impl<'a> Args<'a> {
         if self.is_empty() {
             return Ok(None);
         }
+
         let count = self.int()?;
         let max = limits::KEY_CHOICES_MAX as i64;
         if count < -max {
@@ -96,13 +99,14 @@ impl<'a> Args<'a> {
         float(self.next()?).ok_or(RedisError::NotFloat)
     }
 
-    /// The next argument in upper case, if there is one.
+    /// Takes the next argument and returns it in upper case, or returns `None` if no argument
+    /// remains.
     pub(super) fn option(&mut self) -> Option<String> {
         let next = self.next().ok()?;
         Some(String::from_utf8_lossy(next).to_ascii_uppercase())
     }
 
-    /// Skips the next argument if it is this word.
+    /// Consumes the next argument if it equals `word`, ignoring case. Returns whether it did.
     pub(super) fn skip(&mut self, word: &str) -> bool {
         let found =
             self.rest.first().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()));
@@ -110,7 +114,8 @@ impl<'a> Args<'a> {
         found
     }
 
-    /// Skips the next argument if it is one of these words, and returns its meaning.
+    /// Consumes the next argument if it is one of the `keywords`, and returns the value that is
+    /// paired with that keyword.
     pub(super) fn one_of<T, const N: usize>(&mut self, keywords: [(&str, T); N]) -> Option<T> {
         keywords.into_iter().find(|(word, _)| self.skip(word)).map(|(_, meaning)| meaning)
     }
@@ -129,6 +134,7 @@ impl<'a> Args<'a> {
     pub(super) fn scan(&mut self) -> Result<MemberScan, RedisError> {
         let name = self.text()?;
         let cursor = integer(self.next()?).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
+
         let mut pattern = None;
         let mut with_values = true;
         while let Some(option) = self.option() {
@@ -139,6 +145,7 @@ impl<'a> Args<'a> {
                 _ => return Err(RedisError::Syntax),
             }
         }
+
         Ok(MemberScan { name, pattern, cursor: cursor.cast_unsigned(), with_values })
     }
 
@@ -151,12 +158,15 @@ impl<'a> Args<'a> {
             "PXAT" => (true, 1),
             _ => return Err(RedisError::Syntax),
         };
+
         let max = if is_absolute { i64::MAX } else { TTL_MS_MAX };
         let ms = self.int()?.checked_mul(scale).filter(|ms| (min_ms..=max).contains(ms));
         let command = self.command;
         let ms = ms.ok_or_else(|| {
             RedisError::new(&format!("ERR invalid expire time in '{command}' command"))
         })?;
+
+        // An expiry of zero or less becomes the Unix epoch, so the key expires at once.
         let ms = u64::try_from(ms).unwrap_or_default();
         Ok(if is_absolute || ms == 0 {
             NewEnd::At(UnixMs(ms))
@@ -175,10 +185,10 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|_| is_canonical)
 }
 
-/// Parses a number that may have a fraction, or be infinite.
+/// Parses a floating-point number. Infinity is accepted, but NaN is not.
 #[inline]
 pub fn float(text: &[u8]) -> Option<f64> {
     let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    // Negative zero becomes zero.
+    // Adding 0.0 turns negative zero into positive zero.
     (!number.is_nan()).then_some(number + 0.0)
 }
