@@ -19,8 +19,8 @@ fn commit() -> Option<String> {
     }
 
     // Rerun this script when the reflog changes, which happens on every commit, pull and checkout.
-    let log = git(root, &["rev-parse", "--git-path", "logs/HEAD"])?;
-    println!("cargo:rerun-if-changed={}", root.join(log).display());
+    let reflog_path = git(root, &["rev-parse", "--git-path", "logs/HEAD"])?;
+    println!("cargo:rerun-if-changed={}", root.join(reflog_path).display());
     git(root, &["rev-parse", "--short=12", "HEAD"])
 }
 

@@ -16,7 +16,7 @@ use crate::import::rows::Rows;
 use crate::state_machine;
 
 /// Parses a refresh token, and asserts that its text is canonical.
-pub fn token(input: &[u8]) -> bool {
+pub fn fuzz_token(input: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(input) else { return false };
     let token = NativeToken::parse(text);
     token.is_ok_and(|token| {
@@ -26,7 +26,7 @@ pub fn token(input: &[u8]) -> bool {
 }
 
 /// Decodes a pipeline request, and applies its valid writes as a leader would.
-pub fn request(input: &[u8]) -> bool {
+pub fn fuzz_request(input: &[u8]) -> bool {
     let message = codec::decode_message::<v1::PipelineRequest>(Bytes::copy_from_slice(input));
     let operations = message.map(|message| message.operations).unwrap_or_default();
     let requests = operations.into_iter().filter_map(|entry| operation::decode(entry.request).ok());
@@ -46,12 +46,12 @@ pub fn request(input: &[u8]) -> bool {
 }
 
 /// Transcodes a JSON request to protobuf, and passes it to [`fuzz_request`].
-pub fn json(input: &[u8]) -> bool {
-    fuzzing::message_of(input).is_some_and(|message| request(&message))
+pub fn fuzz_json(input: &[u8]) -> bool {
+    fuzzing::message_of(input).is_some_and(|message| fuzz_request(&message))
 }
 
 /// Loads the input as a settings file. Returns whether the settings are valid.
-pub fn settings(input: &[u8]) -> bool {
+pub fn fuzz_settings(input: &[u8]) -> bool {
     let Ok(text) = text::decode(input) else { return false };
     let file = Some(("jeton.toml".into(), text.into_owned()));
     Layers { file, ..Layers::default() }.load().is_ok()
@@ -59,7 +59,7 @@ pub fn settings(input: &[u8]) -> bool {
 
 /// Extracts the user id from a Redis session value, and returns whether one was found. The input
 /// consists of a field path, a space, and the serialized session.
-pub fn session(input: &[u8]) -> bool {
+pub fn fuzz_session(input: &[u8]) -> bool {
     let Some(separator) = input.iter().position(|byte| *byte == b' ') else { return false };
     let path = String::from_utf8_lossy(&input[..separator]);
     let content = read_path(&input[separator + 1..], &path.split('.').collect::<Vec<_>>());
@@ -67,7 +67,7 @@ pub fn session(input: &[u8]) -> bool {
 }
 
 /// Parses the input as a token import file. Returns whether it contains a valid row.
-pub fn import(input: &[u8]) -> bool {
+pub fn fuzz_import(input: &[u8]) -> bool {
     let rows = Rows::open(input, &|names| names.iter().any(|name| name == "token"));
     rows.is_ok_and(|rows| rows.map_while(Result::ok).flatten().count() > 0)
 }

@@ -28,22 +28,22 @@ pub fn fix_segment(file: &mut [u8]) {
     // Each record has a 32-byte header, followed by a payload that is padded to a multiple of 8
     // bytes.
     let mut offset = 64;
-    let mut previous = None;
+    let mut previous_crc_range = None;
     while offset + 32 <= file.len() && file[offset + 4] != 0 {
-        let payload = u32::from_le_bytes(read_four_bytes(file, offset)) as usize;
-        let end = offset + 32 + payload.next_multiple_of(8);
+        let payload_len = u32::from_le_bytes(read_four_bytes(file, offset)) as usize;
+        let end = offset + 32 + payload_len.next_multiple_of(8);
         if end > file.len() {
             return;
         }
 
         // A record's header holds three CRCs: of the previous header, of the payload, and of
         // itself.
-        if let Some(previous) = previous {
-            file.copy_within(previous, offset + 16);
+        if let Some(previous_crc_range) = previous_crc_range {
+            file.copy_within(previous_crc_range, offset + 16);
         }
         write_crc(file, offset + 32..end, offset + 24);
         write_crc(file, offset..offset + 28, offset + 28);
-        previous = Some(offset + 28..offset + 32);
+        previous_crc_range = Some(offset + 28..offset + 32);
         offset = end;
     }
 }
@@ -62,38 +62,39 @@ pub fn fix_row_file(file: &mut [u8]) -> u64 {
     // Each block has a 13-byte prefix, which starts with the kind and the payload length, and ends
     // with a CRC.
     let mut offset = 14;
-    let mut index = 0;
+    let mut log_index = 0;
     while offset + 13 <= file.len() {
         let kind = file[offset];
-        let payload = offset + 13;
-        let end = payload + u32::from_be_bytes(read_four_bytes(file, offset + 1)) as usize;
+        let payload_start = offset + 13;
+        let end = payload_start + u32::from_be_bytes(read_four_bytes(file, offset + 1)) as usize;
         if end > file.len() {
             break;
         }
 
-        match (kind, end - payload) {
+        match (kind, end - payload_start) {
             // The header block contains a flag, an index, and the marker that records the applied
             // log index. The marker has its own CRC.
             (1, 42..) => {
-                let crc = crc32fast::hash(&file[payload + 9..end - 4]);
+                let crc = crc32fast::hash(&file[payload_start + 9..end - 4]);
                 file[end - 4..end].copy_from_slice(&crc.to_be_bytes());
-                index =
-                    file[payload + 10..payload + 18].iter().fold(0, |n, b| n << 8 | u64::from(*b));
+                log_index = file[payload_start + 10..payload_start + 18]
+                    .iter()
+                    .fold(0, |n, b| n << 8 | u64::from(*b));
             }
             // The footer: the number of rows, and the hash of all preceding bytes.
             (3, 24) => {
                 let hash = xxh3_128(&file[..offset]);
-                file[payload + 8..end].copy_from_slice(&hash.to_be_bytes());
+                file[payload_start + 8..end].copy_from_slice(&hash.to_be_bytes());
             }
             _ => {}
         }
 
         let mut crc = crc32fast::Hasher::new();
         crc.update(&file[offset..offset + 9]);
-        crc.update(&file[payload..end]);
-        file[offset + 9..payload].copy_from_slice(&crc.finalize().to_be_bytes());
+        crc.update(&file[payload_start..end]);
+        file[offset + 9..payload_start].copy_from_slice(&crc.finalize().to_be_bytes());
         offset = end;
     }
 
-    index
+    log_index
 }

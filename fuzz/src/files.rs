@@ -30,7 +30,7 @@ pub fn disk_with_file(name: &str, content: &[u8]) -> (Arc<dyn Disk>, Arc<dyn Dis
 
 /// Pads the input with zeros, and opens it as the first segment of a Raft log. Returns whether the
 /// log could be opened.
-pub fn log(input: &[u8]) -> bool {
+pub fn fuzz_log(input: &[u8]) -> bool {
     let mut segment = input.to_vec();
     segment.resize(input.len().max(1).next_multiple_of(SEGMENT_BYTES), 0);
     checksums::fix_segment(&mut segment);
@@ -43,7 +43,9 @@ pub fn log(input: &[u8]) -> bool {
     // Decode everything that the log has accepted.
     let state = log.state();
     let (Some(first), Some(last)) = (state.first, state.last) else { return true };
-    let entries = log.read(first, last.saturating_add(1), usize::MAX).expect("opening the log validated its entries");
+    let entries = log
+        .read(first, last.saturating_add(1), usize::MAX)
+        .expect("opening the log validated its entries");
     for (index, bytes) in entries {
         jeton_raft::fuzzing::record(index, bytes);
     }
@@ -53,7 +55,7 @@ pub fn log(input: &[u8]) -> bool {
 }
 
 /// Opens the input as a base or redo file. Returns whether any rows were read.
-pub fn state(input: &[u8]) -> bool {
+pub fn fuzz_state(input: &[u8]) -> bool {
     let mut file = input.to_vec();
     let index = checksums::fix_row_file(&mut file);
 
@@ -64,14 +66,15 @@ pub fn state(input: &[u8]) -> bool {
         return false;
     };
 
-    let rows = state.view().scan(&[], &[0xff], usize::MAX).expect("opening the state validated its rows");
+    let rows =
+        state.view().scan(&[], &[0xff], usize::MAX).expect("opening the state validated its rows");
     rows.iter().for_each(|(key, value)| drop(inspect::check(key, value)));
     !rows.is_empty()
 }
 
 /// Restores the input as a backup, and returns whether that succeeded. The backup's digest is not
 /// verified, because an attacker could compute a matching digest for any content.
-pub fn backup(input: &[u8]) -> bool {
+pub fn fuzz_backup(input: &[u8]) -> bool {
     let mut bytes = input.to_vec();
     checksums::fix_row_file(&mut bytes);
 

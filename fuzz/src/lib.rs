@@ -37,20 +37,20 @@ pub struct Target {
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    Target { name: "token", seeds: seeds::tokens, decode: callers::token },
-    Target { name: "request", seeds: seeds::requests, decode: callers::request },
-    Target { name: "json", seeds: seeds::json, decode: callers::json },
+    Target { name: "token", seeds: seeds::tokens, decode: callers::fuzz_token },
+    Target { name: "request", seeds: seeds::requests, decode: callers::fuzz_request },
+    Target { name: "json", seeds: seeds::json, decode: callers::fuzz_json },
     Target { name: "form", seeds: seeds::forms, decode: jeton_server::fuzzing::form },
     Target { name: "proxy", seeds: seeds::proxies, decode: jeton_server::fuzzing::proxy },
-    Target { name: "settings", seeds: seeds::settings, decode: callers::settings },
-    Target { name: "import", seeds: seeds::imports, decode: callers::import },
-    Target { name: "session", seeds: seeds::sessions, decode: callers::session },
+    Target { name: "settings", seeds: seeds::settings, decode: callers::fuzz_settings },
+    Target { name: "import", seeds: seeds::imports, decode: callers::fuzz_import },
+    Target { name: "session", seeds: seeds::sessions, decode: callers::fuzz_session },
     Target { name: "peer", seeds: seeds::peers, decode: jeton_raft::fuzzing::peer_message },
-    Target { name: "entry", seeds: seeds::entries, decode: state_machine::entry },
-    Target { name: "row", seeds: seeds::rows, decode: state_machine::row },
-    Target { name: "log", seeds: seeds::segments, decode: files::log },
-    Target { name: "state", seeds: seeds::states, decode: files::state },
-    Target { name: "backup", seeds: seeds::backups, decode: files::backup },
+    Target { name: "entry", seeds: seeds::entries, decode: state_machine::fuzz_entry },
+    Target { name: "row", seeds: seeds::rows, decode: state_machine::fuzz_row },
+    Target { name: "log", seeds: seeds::segments, decode: files::fuzz_log },
+    Target { name: "state", seeds: seeds::states, decode: files::fuzz_state },
+    Target { name: "backup", seeds: seeds::backups, decode: files::fuzz_backup },
 ];
 
 impl Target {

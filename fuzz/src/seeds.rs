@@ -15,29 +15,32 @@ use jeton_storage::state::write_backup;
 
 use crate::files::disk_with_file;
 
-fn path(name: &str) -> PathBuf {
+fn path_in_crates(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(name)
 }
 
 fn read_text(name: &str) -> String {
-    std::fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    std::fs::read_to_string(path_in_crates(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
 /// Reads a golden file of the state machine, in which each line has a name and a value. Returns
 /// both hex-decoded. A name that is not hexadecimal is returned as empty.
-pub fn golden(name: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
+pub fn read_golden_file(name: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
     let text = read_text(&format!("core/tests/golden/{name}"));
     let lines = text.lines().filter_map(|line| line.rsplit_once(' '));
-    let bytes = |text: &str| hex::decode(text);
+    let decode_hex = |text: &str| hex::decode(text);
     lines
-        .map(|(name, value)| (bytes(name).unwrap_or_default(), bytes(value).expect("hex")))
+        .map(|(name, value)| {
+            (decode_hex(name).unwrap_or_default(), decode_hex(value).expect("hex"))
+        })
         .collect()
 }
 
 /// Extracts the files of a tar archive whose paths contain `pattern`.
 fn extract_files(archive: &str, pattern: &str) -> Vec<Vec<u8>> {
     let tar = |options: &[&str]| {
-        let output = Command::new("tar").args(options).arg("-f").arg(path(archive)).output();
+        let output =
+            Command::new("tar").args(options).arg("-f").arg(path_in_crates(archive)).output();
         output.expect("tar runs").stdout
     };
 
@@ -53,22 +56,22 @@ pub fn tokens() -> Vec<Vec<u8>> {
 }
 
 pub fn sessions() -> Vec<Vec<u8>> {
-    let seed = |line: &str| {
+    let parse_seed = |line: &str| {
         let [_, field_path, _, value] = line.split(' ').collect::<Vec<_>>()[..] else {
             return None;
         };
         Some([field_path.as_bytes(), b" ", &hex::decode(value)?].concat())
     };
-    read_text("core/tests/sessions/values.txt").lines().filter_map(seed).collect()
+    read_text("core/tests/sessions/values.txt").lines().filter_map(parse_seed).collect()
 }
 
 pub fn entries() -> Vec<Vec<u8>> {
     let files = ["entries-1.txt", "entries-2.txt"];
-    files.into_iter().flat_map(golden).map(|(_, entry)| entry).collect()
+    files.into_iter().flat_map(read_golden_file).map(|(_, entry)| entry).collect()
 }
 
 pub fn rows() -> Vec<Vec<u8>> {
-    let rows = ["rows-1.txt", "rows-2.txt"].into_iter().flat_map(golden);
+    let rows = ["rows-1.txt", "rows-2.txt"].into_iter().flat_map(read_golden_file);
     rows.map(|(key, value)| [&[key.len() as u8][..], &key, &value].concat()).collect()
 }
 
@@ -119,8 +122,9 @@ pub fn proxies() -> Vec<Vec<u8>> {
 }
 
 pub fn settings() -> Vec<Vec<u8>> {
-    let limits = "client_listen = \"127.0.0.1:7401\"\ntrusted_proxies = [\"192.0.2.0/24\"]\n";
-    vec![Config::default_file().into_bytes(), limits.into()]
+    let custom_settings =
+        "client_listen = \"127.0.0.1:7401\"\ntrusted_proxies = [\"192.0.2.0/24\"]\n";
+    vec![Config::default_file().into_bytes(), custom_settings.into()]
 }
 
 pub fn imports() -> Vec<Vec<u8>> {
@@ -153,7 +157,7 @@ pub fn segments() -> Vec<Vec<u8>> {
     segments
 }
 
-fn bases() -> Vec<Vec<u8>> {
+fn base_files() -> Vec<Vec<u8>> {
     let commits = ["029ef9d", "3c318f5", "8f23ef3"];
     let base =
         |commit| extract_files(&format!("storage/tests/kept/state-{commit}.tar.gz"), "state/base-");
@@ -162,13 +166,13 @@ fn bases() -> Vec<Vec<u8>> {
 
 pub fn states() -> Vec<Vec<u8>> {
     let redo = extract_files("storage/tests/kept/state-3c318f5.tar.gz", "state/redo-");
-    bases().into_iter().chain(redo).collect()
+    base_files().into_iter().chain(redo).collect()
 }
 
 pub fn backups() -> Vec<Vec<u8>> {
-    let backup = |base: Vec<u8>| {
+    let create_backup = |base: Vec<u8>| {
         let (disk, _) = disk_with_file("base", &base);
-        let header = |_: &_, rows| {
+        let encode_header = |_: &_, rows| {
             let cluster = ClusterId([7; 16]);
             let made_at = UnixMs(1_800_000_000_000);
             let release = "0.2.0".to_owned();
@@ -178,9 +182,9 @@ pub fn backups() -> Vec<Vec<u8>> {
 
         let from = Path::new("/node/base");
         let to = Path::new("/node/backup");
-        let written = write_backup(disk.as_ref(), from, to, &backup::strip, &header);
+        let written = write_backup(disk.as_ref(), from, to, &backup::strip, &encode_header);
         written.expect("the base file should be valid").0.read_all().expect("it was just written")
     };
 
-    bases().into_iter().map(backup).collect()
+    base_files().into_iter().map(create_backup).collect()
 }

@@ -16,10 +16,10 @@ use jeton_core::reply::{Event, Replies, Reply};
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{MemTables, Tables as _};
 
-use crate::seeds::golden;
+use crate::seeds::read_golden_file;
 
 /// The timestamp that the golden files use.
-const STAMP: UnixMs = UnixMs(1_800_000_000_000);
+const GOLDEN_TIMESTAMP: UnixMs = UnixMs(1_800_000_000_000);
 
 /// A reply sink that encodes each reply, to exercise the encoder, and then discards it.
 struct DiscardingReplies;
@@ -35,25 +35,25 @@ impl Replies for DiscardingReplies {
 }
 
 /// A state with nearly every kind of row, at the latest level.
-static STATE: LazyLock<(Meta, MemTables)> = LazyLock::new(|| {
-    let mut golden_rows = golden("rows-1.txt");
+static INITIAL_STATE: LazyLock<(Meta, MemTables)> = LazyLock::new(|| {
+    let mut golden_rows = read_golden_file("rows-1.txt");
     let (_, meta) = golden_rows.pop().expect("the file ends with the counters");
     let mut tables = MemTables::new();
     golden_rows.into_iter().for_each(|(key, value)| tables.put(key, value));
 
     let mut machine = Machine::restore(&codec::decode(&meta, meta.len()).expect("counters"));
-    let raise = Operation::RaiseLevel(Level::KNOWN);
-    let raise =
-        new_entry(vec![Arc::new(Command { tenant: None, request: None, operation: raise })]);
+    let raise_level = Operation::RaiseLevel(Level::KNOWN);
+    let raise_entry =
+        new_entry(vec![Arc::new(Command { tenant: None, request: None, operation: raise_level })]);
     machine
-        .apply(&mut tables, LogIndex(1_000), &raise, &mut DiscardingReplies)
+        .apply(&mut tables, LogIndex(1_000), &raise_entry, &mut DiscardingReplies)
         .expect("raising the level should succeed");
 
     (machine.meta().clone(), tables)
 });
 
 fn new_entry(commands: Vec<Arc<Command>>) -> Entry {
-    Entry { stamp: STAMP, lease_advance: DurationMs(1), commands }
+    Entry { stamp: GOLDEN_TIMESTAMP, lease_advance: DurationMs(1), commands }
 }
 
 /// Puts validated commands into a log entry, asserts that the entry is unchanged after encoding and
@@ -63,7 +63,7 @@ pub fn propose(mut commands: Vec<Arc<Command>>) {
     let entry = new_entry(commands);
 
     match codec::decode_entry(&codec::encode_entry(&entry)) {
-        Ok(read) => assert!(read == entry, "the entry did not round-trip: {entry:?}"),
+        Ok(decoded) => assert!(decoded == entry, "the entry did not round-trip: {entry:?}"),
         // A real leader limits the size of its batches, so this error is not a bug.
         Err(DecodeError::TooLarge { .. }) => return,
         Err(error) => panic!("{error}: {entry:?}"),
@@ -75,7 +75,7 @@ pub fn propose(mut commands: Vec<Arc<Command>>) {
 /// Applies an entry to a copy of the initial state. Asserts that the state's digest is still
 /// correct, and that every row can be decoded.
 fn apply(entry: &Entry) {
-    let (meta, tables) = &*STATE;
+    let (meta, tables) = &*INITIAL_STATE;
     let mut machine = Machine::restore(meta);
     let mut tables = tables.clone();
 
@@ -98,9 +98,9 @@ fn apply(entry: &Entry) {
 
 /// Decodes the input as a reply and as an entry, and applies the entry. Returns whether the entry
 /// was valid.
-pub fn entry(input: &[u8]) -> bool {
+pub fn fuzz_entry(input: &[u8]) -> bool {
     // Build the state during the warm-up call, so that it doesn't count towards the memory limit.
-    LazyLock::force(&STATE);
+    LazyLock::force(&INITIAL_STATE);
     let _ = codec::decode::<Reply>(input, input.len());
     codec::decode_entry(input).is_ok_and(|entry| {
         apply(&entry);
@@ -109,7 +109,7 @@ pub fn entry(input: &[u8]) -> bool {
 }
 
 /// Decodes the input as a row (key length, key, value). Returns whether the row was valid.
-pub fn row(input: &[u8]) -> bool {
+pub fn fuzz_row(input: &[u8]) -> bool {
     let Some((len, rest)) = input.split_first() else { return false };
     let (key, value) = rest.split_at(rest.len().min(usize::from(*len)));
     let value = Bytes::copy_from_slice(value);
@@ -119,7 +119,8 @@ pub fn row(input: &[u8]) -> bool {
     assert_eq!(readable, json.get("damaged").is_none(), "{json}");
 
     // The other row decoders may reject the row, but must not panic.
-    let _ = (inspect::payload(key, &value), inspect::tenant_of(key), backup::strip(key, &value));
+    let _ =
+        (inspect::payload(key, &value), inspect::owning_tenant(key), backup::strip(key, &value));
     let _ = Survey::default().add(key, &value);
     readable
 }

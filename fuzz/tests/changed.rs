@@ -17,7 +17,7 @@ const BOUNDARY_VALUES: [u64; 8] =
     [0, 1, 0x7f, 0xff, 0xffff, i32::MAX as u64, u32::MAX as u64, u64::MAX];
 
 /// Applies one random mutation to `input`. The mutation may copy bytes from one of the `seeds`.
-fn mutate(input: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut StdRng) {
+fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut StdRng) {
     let offset = rng.random_range(0..=input.len());
     let end = (offset + rng.random_range(1..=16)).min(input.len());
 
@@ -33,8 +33,8 @@ fn mutate(input: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut StdRng) {
         }
         // Overwrite up to 8 bytes with a boundary value, in either byte order.
         4 => {
-            let edge = BOUNDARY_VALUES.choose(rng).expect("the list is not empty");
-            let mut bytes = edge.to_le_bytes();
+            let boundary_value = BOUNDARY_VALUES.choose(rng).expect("the list is not empty");
+            let mut bytes = boundary_value.to_le_bytes();
             if rng.random() {
                 bytes.reverse();
             }
@@ -43,16 +43,16 @@ fn mutate(input: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut StdRng) {
         }
         // Replace a range with a piece of a seed input.
         _ => {
-            let other = others.choose(rng).expect("every target has seeds");
-            let from = rng.random_range(0..=other.len());
-            let to = (from + rng.random_range(1..=64)).min(other.len());
-            input.splice(offset..end, other[from..to].iter().copied());
+            let seed = seeds.choose(rng).expect("every target has seeds");
+            let from = rng.random_range(0..=seed.len());
+            let to = (from + rng.random_range(1..=64)).min(seed.len());
+            input.splice(offset..end, seed[from..to].iter().copied());
         }
     }
 }
 
 /// Runs the target `name` on its seeds and on mutations of them. Fails if the target panics.
-fn try_changed_inputs(name: &str) {
+fn run_mutated_inputs(name: &str) {
     let target = Target::by_name(name).expect("the target exists");
     let seeds = target.init_seeds();
     let run = |input: &[u8]| {

@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 /// Returns the wall-clock time in nanoseconds, which is comparable between processes.
 #[allow(clippy::disallowed_types)] // only used to compare times between processes
 pub fn clock_ns() -> u128 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.map_or(0, |since| since.as_nanos())
+    let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    since_epoch.map_or(0, |since_epoch| since_epoch.as_nanos())
 }
 
 /// A handle to a child process. Dropping the handle kills the process.
@@ -24,13 +24,13 @@ impl Actor {
     /// Runs the ignored test `test_name` in a child process, with the environment variable `name`
     /// set to `value`. Sends each stdout line that `parse` accepts to `line_sender`.
     pub fn start<T: Send + 'static>(
-        role: &str,
+        test_name: &str,
         (name, value): (&str, &str),
         parse: fn(&str) -> Option<T>,
         line_sender: mpsc::UnboundedSender<T>,
     ) -> Result<Self> {
         let mut child = Command::new(std::env::current_exe()?)
-            .args([role, "--exact", "--ignored", "--nocapture", "--test-threads=1"])
+            .args([test_name, "--exact", "--ignored", "--nocapture", "--test-threads=1"])
             .env(name, value)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -64,8 +64,8 @@ impl Actor {
     /// Sends `signal` to the child process, but not to its process group.
     async fn signal(&self, signal: &str) -> Result<()> {
         let pid = self.child.id().context("the process has exited")?.to_string();
-        let sent = Command::new("kill").args([signal, &pid]).status().await?;
-        ensure!(sent.success(), "can't signal a process");
+        let status = Command::new("kill").args([signal, &pid]).status().await?;
+        ensure!(status.success(), "can't signal a process");
         Ok(())
     }
 }

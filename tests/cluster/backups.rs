@@ -37,8 +37,8 @@ async fn rotate(tenant: &Tenant, issued: &Issued) -> Result<Issued> {
 }
 
 async fn put_code(tenant: &Tenant, code: &str) -> Result<()> {
-    let new = NewRecord::new("code", digest(code)).create_only().lifetime(STARTUP_TIMEOUT * 10);
-    tenant.put_record(new.value("grant").precondition("client", CLIENT), CALL_TIMEOUT).await?;
+    let record = NewRecord::new("code", digest(code)).create_only().lifetime(STARTUP_TIMEOUT * 10);
+    tenant.put_record(record.value("grant").precondition("client", CLIENT), CALL_TIMEOUT).await?;
     Ok(())
 }
 
@@ -48,8 +48,8 @@ async fn consume(tenant: &Tenant, code: &str) -> Result<Consumed> {
 }
 
 async fn acquire_fence(tenant: &Tenant, lock: &str) -> Result<Fence> {
-    let new = NewLease::new(lock).ttl(STARTUP_TIMEOUT).wait(Duration::ZERO);
-    match tenant.acquire(new, CALL_TIMEOUT).await? {
+    let request = NewLease::new(lock).ttl(STARTUP_TIMEOUT).wait(Duration::ZERO);
+    match tenant.acquire(request, CALL_TIMEOUT).await? {
         Acquisition::Granted(lease) => Ok(lease.fence()),
         other => bail!("{lock} is held: {other:?}"),
     }
@@ -62,16 +62,17 @@ fn in_an_hour() -> Result<UnixMs> {
 }
 
 #[tokio::test]
-async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<()> {
+async fn restore_does_not_revive_tokens_that_were_revoked_after_the_backup() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let no_limit = jeton_client::admin::SettingsChange::new().rotations_per_s(0);
     world.clients[0].admin().create_tenant(KEPT_TENANT, no_limit, CALL_TIMEOUT).await?;
     let tenant = world.tenant()?;
-    let kept = world.clients[0].tenant(KEPT_TENANT)?;
+    let kept_tenant = world.clients[0].tenant(KEPT_TENANT)?;
 
     // Create the families, codes, consent and lock that the backup will contain.
     let families = world.create_families("alice", 4).await?;
-    let other = kept.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
+    let kept_family =
+        kept_tenant.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
     for code in ["used before", "used after", "never used"] {
         put_code(&tenant, code).await?;
     }
@@ -96,9 +97,9 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
 
     // An existing backup is not overwritten.
     let endpoints = world.cluster.endpoints();
-    let again = ["backup", "create", "--to", path_str(&backup), "--endpoint", &endpoints[0]];
-    let again = jeton(&again);
-    ensure!(again.await?.status.code() == Some(2), "a backup was overwritten");
+    let args = ["backup", "create", "--to", path_str(&backup), "--endpoint", &endpoints[0]];
+    let second_backup = jeton(&args);
+    ensure!(second_backup.await?.status.code() == Some(2), "a backup was overwritten");
 
     let verified = json(&["backup", "verify", path_str(&backup)]).await?;
     ensure!(verified["result"] == "WHOLE" && verified["digest"] == created["digest"], "{verified}");
@@ -111,7 +112,8 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
     ensure!(matches!(consume(&tenant, "used after").await?, Consumed::First { .. }));
     let seen = tenant.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
     ensure!(seen == Seen::Fresh, "{seen:?}");
-    let late = kept.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
+    let family_after_backup =
+        kept_tenant.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
     println!("{} rotations", load.stop().await?);
 
     // The restored node refuses all of Alice's tokens, although the backup lacks their revocation.
@@ -140,39 +142,39 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
         ensure!(matches!(gone, Consumed::Refused(Refusal::NotFound)), "{code}: {gone:?}");
     }
 
-    let level = jeton_client::Consistency::Linearizable;
+    let consistency = jeton_client::Consistency::Linearizable;
     // Records that are not single-use survive the restore.
-    restored.get_record("consent", digest("alice"), level, CALL_TIMEOUT).await?;
+    restored.get_record("consent", digest("alice"), consistency, CALL_TIMEOUT).await?;
 
     // The `jti` that was first seen after the backup must still be reported as a replay.
     let seen = restored.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
     ensure!(seen == Seen::Replay, "{seen:?}");
 
-    let higher = acquire_fence(&restored, "job").await?;
-    ensure!(higher > old_fence, "{higher:?} is not above {old_fence:?}");
+    let new_fence = acquire_fence(&restored, "job").await?;
+    ensure!(new_fence > old_fence, "{new_fence:?} is not above {old_fence:?}");
 
     // The tenant that was restored with `--keep` still has the logins from before the backup.
-    let kept = restored_node.client.tenant(KEPT_TENANT)?;
-    ensure!(matches!(validate(&kept, &other).await?, Validation::Active(_)));
-    rotate(&kept, &other).await?;
-    let unknown = validate(&kept, &late).await?;
+    let kept_tenant = restored_node.client.tenant(KEPT_TENANT)?;
+    ensure!(matches!(validate(&kept_tenant, &kept_family).await?, Validation::Active(_)));
+    rotate(&kept_tenant, &kept_family).await?;
+    let unknown = validate(&kept_tenant, &family_after_backup).await?;
     ensure!(matches!(unknown, Validation::Refused(_)), "a newer family exists: {unknown:?}");
 
     // New families are active, and survive a restart.
-    let new = restored.create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
-    let new = rotate(&restored, &new).await?;
+    let new_family = restored.create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
+    let new_family = rotate(&restored, &new_family).await?;
     restored_node.process.stop(CALL_TIMEOUT).await?;
     restored_node.process.restart()?;
     let client = connect_when_ready(&restored_node.endpoint).await?;
     let restored = client.tenant(TENANT)?;
-    ensure!(matches!(validate(&restored, &new).await?, Validation::Active(_)));
+    ensure!(matches!(validate(&restored, &new_family).await?, Validation::Active(_)));
 
     // Empty nodes can join, but a node of the old cluster can't.
     let endpoint = free_port()?;
     let peer = free_port()?;
     let home = folder.path().join("second");
     std::fs::create_dir_all(&home)?;
-    let mut second = start_node(&home.join("data"), &endpoint, &peer, &home.join("log"))?;
+    let mut second_node = start_node(&home.join("data"), &endpoint, &peer, &home.join("log"))?;
 
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     while let Err(error) = client.admin().add_member(&peer, true, CALL_TIMEOUT).await {
@@ -180,14 +182,14 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let joined = connect_when_ready(&endpoint).await?.tenant(TENANT)?;
-    ensure!(matches!(validate(&joined, &new).await?, Validation::Active(_)));
+    ensure!(matches!(validate(&joined, &new_family).await?, Validation::Active(_)));
 
-    let old = world.cluster.peer_address(0);
-    let error = client.admin().add_member(&old, false, CALL_TIMEOUT).await;
+    let old_peer_address = world.cluster.peer_address(0);
+    let error = client.admin().add_member(&old_peer_address, false, CALL_TIMEOUT).await;
     let error = error.err().context("a node of the old cluster was added")?.to_string();
     ensure!(error.contains("cluster"), "{error}");
 
-    second.stop(CALL_TIMEOUT).await?;
+    second_node.stop(CALL_TIMEOUT).await?;
     restored_node.process.stop(CALL_TIMEOUT).await?;
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
@@ -244,13 +246,13 @@ async fn corrupt_backup_and_unfinished_restore_are_refused() -> Result<()> {
     ensure!(message.contains("unfinished restore"), "{message}");
 
     // Another restore is refused, too, until the directory is removed.
-    let again = ["backup", "restore", path_str(&backup), "--data-dir", path_str(&data)];
-    ensure!(stderr(jeton(&again).await?).contains("unfinished restore"));
+    let restore_args = ["backup", "restore", path_str(&backup), "--data-dir", path_str(&data)];
+    ensure!(stderr(jeton(&restore_args).await?).contains("unfinished restore"));
     std::fs::remove_dir_all(&data)?;
-    json(&again).await?;
+    json(&restore_args).await?;
 
     // After a successful restore, the directory holds a node's data and must not be overwritten.
-    ensure!(stderr(jeton(&again).await?).contains("belongs to a node"));
+    ensure!(stderr(jeton(&restore_args).await?).contains("belongs to a node"));
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
@@ -268,25 +270,26 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
         let path = folder.path().join(name);
         std::fs::write(&path, content).map(|()| path)
     };
-    let right = write("right", "correct horse battery staple\n")?;
-    let wrong = write("wrong", "battery staple\n")?;
-    let none = write("none", "\n")?;
+    let right_passphrase = write("right", "correct horse battery staple\n")?;
+    let wrong_passphrase = write("wrong", "battery staple\n")?;
+    let empty_passphrase = write("none", "\n")?;
 
     // Take one encrypted and one unencrypted backup.
     let backup = folder.path().join("b");
-    let clear = folder.path().join("clear");
+    let unencrypted = folder.path().join("clear");
     let endpoints = world.cluster.endpoints();
     let create = ["backup", "create", "--to", path_str(&backup), "--endpoint", &endpoints[0]];
-    let empty = jeton(&[&create[..], &passphrase_flags(&none)].concat()).await?;
-    ensure!(empty.status.code() == Some(2), "an empty passphrase was accepted");
-    let created = json(&[&create[..], &passphrase_flags(&right)].concat()).await?;
+    let failed_backup =
+        jeton(&[&create[..], &passphrase_flags(&empty_passphrase)].concat()).await?;
+    ensure!(failed_backup.status.code() == Some(2), "an empty passphrase was accepted");
+    let created = json(&[&create[..], &passphrase_flags(&right_passphrase)].concat()).await?;
     ensure!(created["encrypted"] == true && created["result"] == "CREATED", "{created}");
-    back_up(&endpoints[0], &clear).await?;
+    back_up(&endpoints[0], &unencrypted).await?;
 
     // Rows are compressed, so searching for a subject proves nothing. Search for the magic bytes
     // instead.
     let bytes = std::fs::read(&backup)?;
-    let plain = std::fs::read(&clear)?;
+    let plain = std::fs::read(&unencrypted)?;
     ensure!(bytes.len() as u64 == created["bytes"].as_u64().unwrap_or(0), "{created}");
     ensure!(bytes.starts_with(b"jetonenc") && plain.starts_with(b"jetonbak"));
     ensure!(!bytes.windows(8).any(|part| part == &plain[..8]), "the file contains plaintext");
@@ -296,7 +299,8 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
     ensure!(files.len() == 5, "unexpected files were written: {files:?}");
 
     let verify = |path| ["backup", "verify", path_str(path)];
-    let verified = json(&[&verify(&backup)[..], &passphrase_flags(&right)].concat()).await?;
+    let verified =
+        json(&[&verify(&backup)[..], &passphrase_flags(&right_passphrase)].concat()).await?;
     ensure!(
         verified["digest"] == created["digest"] && verified["rows"] == created["rows"],
         "{verified}"
@@ -313,10 +317,10 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
 
     for (file, passphrase, code, message) in [
         (&backup, None, 2, "--passphrase-file"),
-        (&backup, Some(&wrong), 1, "the passphrase is wrong"),
-        (&clear, Some(&right), 1, "is not encrypted"),
-        (&damaged, Some(&right), 1, "are damaged, cut off or altered"),
-        (&truncated, Some(&right), 1, "are damaged, cut off or altered"),
+        (&backup, Some(&wrong_passphrase), 1, "the passphrase is wrong"),
+        (&unencrypted, Some(&right_passphrase), 1, "is not encrypted"),
+        (&damaged, Some(&right_passphrase), 1, "are damaged, cut off or altered"),
+        (&truncated, Some(&right_passphrase), 1, "are damaged, cut off or altered"),
     ] {
         let passphrase = passphrase.map(|path| passphrase_flags(path));
         let passphrase = passphrase.as_ref().map_or(&[][..], |flags| &flags[..]);
@@ -332,7 +336,7 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
 
     // With the right passphrase, the restore succeeds.
     let keep = format!("{TENANT}={KEEP_CONFIRMATION}");
-    let extra_flags = [&["--keep", &keep][..], &passphrase_flags(&right)].concat();
+    let extra_flags = [&["--keep", &keep][..], &passphrase_flags(&right_passphrase)].concat();
     let mut restored_node = restore(&backup, &folder.path().join("new"), &extra_flags).await?;
     let restored = restored_node.client.tenant(TENANT)?;
     ensure!(matches!(validate(&restored, &alice).await?, Validation::Active(_)));

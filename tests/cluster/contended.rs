@@ -61,7 +61,7 @@ struct LockTest {
     world: TestWorld,
     rng: SeededEntropy,
     holders: Vec<Holder>,
-    lines: mpsc::UnboundedReceiver<HolderReport>,
+    reports: mpsc::UnboundedReceiver<HolderReport>,
     histories: Vec<LockHistory>,
     /// The node whose clock is ahead now, and by how many milliseconds.
     skewed_node: Option<(usize, i64)>,
@@ -81,17 +81,17 @@ impl LockTest {
     async fn new(seed: u64) -> Result<Self> {
         let world = TestWorld::with_adjustable_clocks().await?;
 
-        let (sender, lines) = mpsc::unbounded_channel();
+        let (sender, reports) = mpsc::unbounded_channel();
         let endpoints = world.cluster.endpoints().join(",");
         let holders = (0..PROCESSES as u64)
-            .map(|nth| Holder::start(&endpoints, seed ^ (nth + 1) << 32, sender.clone()))
+            .map(|index| Holder::start(&endpoints, seed ^ (index + 1) << 32, sender.clone()))
             .collect::<Result<_>>()?;
 
         Ok(Self {
             world,
             rng: SeededEntropy::new(seed),
             holders,
-            lines,
+            reports,
             histories: (0..LOCKS).map(|_| LockHistory::default()).collect(),
             skewed_node: None,
             faults: FaultCounts::default(),
@@ -103,8 +103,8 @@ impl LockTest {
     }
 
     /// Returns whether the run has seen `grants_min` grants and enough faults of each kind.
-    fn is_complete(&self, grants: u64) -> bool {
-        self.grants() >= grants
+    fn is_complete(&self, grants_min: u64) -> bool {
+        self.grants() >= grants_min
             && self.faults.leaders_killed >= KILLS_MIN
             && self.faults.holders_paused >= PAUSES_MIN
             && self.faults.clocks_set >= CLOCK_FAULTS_MIN
@@ -112,8 +112,8 @@ impl LockTest {
     }
 
     /// Alternates between waiting for grants and injecting a fault, until there are enough of both.
-    async fn run(&mut self, grants: u64) -> Result<()> {
-        while !self.is_complete(grants) {
+    async fn run(&mut self, grants_min: u64) -> Result<()> {
+        while !self.is_complete(grants_min) {
             self.wait_for_grants(10 + random_below(&self.rng, 20)?).await?;
             match random_below(&self.rng, 6)? {
                 0 => self.kill_the_leader().await?,
@@ -130,24 +130,24 @@ impl LockTest {
     }
 
     /// Waits until the holders have reported `count` further grants.
-    async fn wait_for_grants(&mut self, more: u64) -> Result<()> {
+    async fn wait_for_grants(&mut self, count: u64) -> Result<()> {
         // Record the queued reports first, so that only new grants are counted.
-        while let Ok(line) = self.lines.try_recv() {
-            self.record_report(line)?;
+        while let Ok(report) = self.reports.try_recv() {
+            self.record_report(report)?;
         }
 
-        let target = self.grants() + more;
+        let target = self.grants() + count;
         while self.grants() < target {
-            let line = timeout(CALL_TIMEOUT * 2, self.lines.recv()).await;
+            let report = timeout(CALL_TIMEOUT * 2, self.reports.recv()).await;
             self.record_report(
-                line.context("no report for a minute")?.context("all holders have exited")?,
+                report.context("no report for a minute")?.context("all holders have exited")?,
             )?;
         }
         Ok(())
     }
 
-    fn record_report(&mut self, line: HolderReport) -> Result<()> {
-        self.histories[line.lock()].add(line).with_context(|| lock_name(line.lock()))
+    fn record_report(&mut self, report: HolderReport) -> Result<()> {
+        self.histories[report.lock()].add(report).with_context(|| lock_name(report.lock()))
     }
 
     async fn kill_the_leader(&mut self) -> Result<()> {
@@ -158,8 +158,8 @@ impl LockTest {
 
         match self.skewed_node {
             // The node restarts with its skewed clock, so it can't become ready.
-            Some((node, ahead)) if node == leader && ahead > SKEW_MAX_MS => {
-                self.wait_for_skew_detection(node, ahead).await?;
+            Some((node, offset_ms)) if node == leader && offset_ms > SKEW_MAX_MS => {
+                self.wait_for_skew_detection(node, offset_ms).await?;
             }
             _ => cluster.wait_node_ready(leader, Instant::now() + STARTUP_TIMEOUT).await?,
         }
@@ -198,12 +198,12 @@ impl LockTest {
             node @ 0..3 => node,
             _ => leader,
         };
-        let ahead =
+        let offset_ms =
             CLOCK_OFFSETS_MS[random_below(&self.rng, CLOCK_OFFSETS_MS.len() as u64)? as usize];
 
-        self.world.cluster.set_clock(node, ahead)?;
-        self.skewed_node = Some((node, ahead));
-        self.wait_for_skew_detection(node, ahead).await?;
+        self.world.cluster.set_clock(node, offset_ms)?;
+        self.skewed_node = Some((node, offset_ms));
+        self.wait_for_skew_detection(node, offset_ms).await?;
 
         self.faults.clocks_set += 1;
         self.faults.leaders_clocks_set += u64::from(node == leader);
@@ -212,15 +212,18 @@ impl LockTest {
 
     /// Waits until the cluster has measured the node's clock skew. If the skew exceeds the limit,
     /// also waits until another node is the leader.
-    async fn wait_for_skew_detection(&self, node: usize, ahead: i64) -> Result<()> {
+    async fn wait_for_skew_detection(&self, node: usize, offset_ms: i64) -> Result<()> {
         let cluster = &self.world.cluster;
         let deadline = Instant::now() + CALL_TIMEOUT;
         loop {
-            let seen = cluster.clock_skew_ms(node).await.is_some_and(|skew| skew > ahead / 2);
-            if seen && (ahead <= SKEW_MAX_MS || cluster.leader(CALL_TIMEOUT).await? != node) {
+            let is_detected =
+                cluster.clock_skew_ms(node).await.is_some_and(|skew| skew > offset_ms / 2);
+            if is_detected
+                && (offset_ms <= SKEW_MAX_MS || cluster.leader(CALL_TIMEOUT).await? != node)
+            {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "node {node} has {ahead} ms of undetected skew");
+            ensure!(Instant::now() < deadline, "node {node} has {offset_ms} ms of undetected skew");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -238,8 +241,8 @@ impl LockTest {
 
         // Dropping the holders kills them, which closes the channel after their last reports.
         self.holders.clear();
-        while let Some(line) = self.lines.recv().await {
-            self.record_report(line)?;
+        while let Some(report) = self.reports.recv().await {
+            self.record_report(report)?;
         }
 
         let tenant = self.world.tenant()?;
@@ -260,7 +263,7 @@ impl LockTest {
             min_margin = min_margin.into_iter().chain(result.await.context(name)?).min();
         }
 
-        self.print(min_margin);
+        self.print_summary(min_margin);
         // All clocks run at the same rate here, so the whole margin for clock drift must remain.
         let min_margin = min_margin.context("no lease expired")?;
         ensure!(
@@ -276,7 +279,7 @@ impl LockTest {
         self.histories.iter().map(counter).sum()
     }
 
-    fn print(&self, min_margin: Option<u128>) {
+    fn print_summary(&self, min_margin: Option<u128>) {
         println!("{} grants, {:?}", self.grants(), self.faults);
         println!(
             "{} leases ran out; the holder's own deadline came first by {} ms or more",

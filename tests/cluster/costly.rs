@@ -73,7 +73,7 @@ fn env_number(name: &str, default: u64) -> Result<u64> {
     }
 }
 
-fn options() -> Result<Options> {
+fn options_from_env() -> Result<Options> {
     Ok(Options {
         seed: env_number("SEED", 1)?,
         binary: match &*env_text("BINARY") {
@@ -99,7 +99,7 @@ async fn costly_requests_are_served_or_refused_without_crashing_a_node() -> Resu
         connections: 3,
         revocations_per_s: 5,
         response_timeout: Duration::from_secs(60),
-        ..options()?
+        ..options_from_env()?
     })
     .await?;
 
@@ -112,7 +112,7 @@ async fn costly_requests_are_served_or_refused_without_crashing_a_node() -> Resu
 #[tokio::test]
 #[ignore = "takes 20 minutes and an optimized binary: run scripts/soak/costly"]
 async fn soak() -> Result<()> {
-    let options = options()?;
+    let options = options_from_env()?;
     let report = run::run(&options).await?;
     println!("{report}");
 

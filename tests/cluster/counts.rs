@@ -32,9 +32,12 @@ async fn expect_counts(node: &Client, families: usize, sessions: usize) -> Resul
         sleep(Duration::from_millis(50)).await;
     }
 
-    let all =
+    let full_count =
         node.tenant(TENANT)?.count_families(&Families::of_client(CLIENT), CALL_TIMEOUT).await?;
-    ensure!(all.value.families as usize == families && !all.value.at_least, "{all:?}");
+    ensure!(
+        full_count.value.families as usize == families && !full_count.value.at_least,
+        "{full_count:?}"
+    );
     Ok(())
 }
 
@@ -59,7 +62,7 @@ async fn live_counts_agree_with_a_full_count_after_kills_a_restore_and_expiry() 
 
     tenant.revoke_matching(Cut::of_subject("revoked"), CALL_TIMEOUT).await?;
     // Only the third group's 20 families remain. Of the sessions, only one was revoked.
-    for node in world.cluster.pinned()? {
+    for node in world.cluster.pinned_clients()? {
         expect_counts(&node, 20, 2).await?;
     }
 

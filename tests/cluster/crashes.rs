@@ -15,7 +15,7 @@ async fn restarted_node_catches_up_and_serves_current_data() -> Result<()> {
     for node in 0..world.cluster.len() {
         // Rotate every token while the node is down.
         world.cluster.kill(node).await?;
-        let mut newest = None;
+        let mut last_position = None;
         for token in &mut tokens {
             let Rotation::Rotated(next) =
                 tenant.rotate(token, rotate_context(), CALL_TIMEOUT).await?
@@ -23,7 +23,7 @@ async fn restarted_node_catches_up_and_serves_current_data() -> Result<()> {
                 anyhow::bail!("a token did not rotate while node {node} was down");
             };
             *token = next.token;
-            newest = newest.max(Some(next.position));
+            last_position = last_position.max(Some(next.position));
         }
 
         // After its restart, the node must know the new tokens.
@@ -35,7 +35,7 @@ async fn restarted_node_catches_up_and_serves_current_data() -> Result<()> {
             let Validation::Active(read) = response else {
                 anyhow::bail!("node {node} returned {response:?} for an active token");
             };
-            assert!(Some(read.position) >= newest, "the response is stale");
+            assert!(Some(read.position) >= last_position, "the response is stale");
         }
     }
     Ok(())

@@ -23,8 +23,9 @@ async fn curl_example_prints_the_documented_output() -> Result<()> {
     let page = std::fs::read_to_string(page)?;
     let block = page.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next());
     let nodes = world.cluster.endpoints().join(" ").replace("http://", "");
-    let (before, commands) = block.context("no shell block")?.split_once('\n').context("the block is empty")?;
-    assert!(before.starts_with("NODES=("), "{before}");
+    let (first_line, commands) =
+        block.context("no shell block")?.split_once('\n').context("the block is empty")?;
+    assert!(first_line.starts_with("NODES=("), "{first_line}");
 
     let dir = tempfile::tempdir()?;
     let script = format!("set -euo pipefail\nNODES=({nodes})\n{commands}");

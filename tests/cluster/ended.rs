@@ -99,9 +99,9 @@ async fn revocations_and_exceptions_apply_to_logins_expired_by_a_clock_jump() ->
     admin.set_oauth_client(&support, Some((secret.hash(), None)), CALL_TIMEOUT).await?;
 
     let tenant = node.client().tenant(TENANT)?;
-    let new = |subject| NewFamily::new(subject, "web").lifetime(user::DAY);
-    let revoked = tenant.create_family(new("alice"), CALL_TIMEOUT).await?;
-    let excepted = tenant.create_family(new("bob"), CALL_TIMEOUT).await?;
+    let new_family = |subject| NewFamily::new(subject, "web").lifetime(user::DAY);
+    let revoked = tenant.create_family(new_family("alice"), CALL_TIMEOUT).await?;
+    let excepted = tenant.create_family(new_family("bob"), CALL_TIMEOUT).await?;
 
     // After this clock jump, both families appear to have expired.
     node.clock_offset = user::DAY * 5;
@@ -139,9 +139,9 @@ async fn views_keep_revocations_during_a_clock_jump_and_reload_when_it_is_undone
         let claims = Claims { subject, position, ..Claims::default() };
 
         let mut watcher = tenant.watch(Begin::Snapshot, Duration::from_millis(100), CALL_TIMEOUT);
-        let mut next = async || timeout(CALL_TIMEOUT, watcher.next()).await;
+        let mut next_notice = async || timeout(CALL_TIMEOUT, watcher.next()).await;
         tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
-        let Notice::Snapshot { entries, .. } = next().await? else { panic!("no snapshot") };
+        let Notice::Snapshot { entries, .. } = next_notice().await? else { panic!("no snapshot") };
 
         // The jump exceeds the lifetime of access tokens, so Alice's revocation appears obsolete.
         node.clock_offset = jump;
@@ -154,14 +154,14 @@ async fn views_keep_revocations_during_a_clock_jump_and_reload_when_it_is_undone
 
         // A running view drops a revocation once the timestamp of a freshness notice passes its
         // expiry. So that timestamp must not follow the clock jump.
-        let echoed_at = loop {
-            match next().await? {
+        let notice_time = loop {
+            match next_notice().await? {
                 Notice::Fresh { place, .. } if place.position >= revoked_at => break place.at,
                 Notice::Snapshot { .. } => panic!("the watcher received an unexpected snapshot"),
                 _ => {}
             }
         };
-        assert!(echoed_at < entries[0].until, "a running view, {jump:?}");
+        assert!(notice_time < entries[0].until, "a running view, {jump:?}");
 
         // Undoing the jump makes the node send a new snapshot with corrected times.
         node.client().admin().set_clock_back(CALL_TIMEOUT).await?;

@@ -17,19 +17,19 @@ use crate::world::{CALL_TIMEOUT, CLIENT, TestWorld, rotate_context};
 const LOGINS: usize = 1_000;
 const FAMILY_CAP: u32 = 3;
 
-fn login(subject: &str, policy: CapPolicy) -> NewFamily {
+fn capped_family(subject: &str, policy: CapPolicy) -> NewFamily {
     let cap = FamilyCap { max: FAMILY_CAP, scope: CapScope::Subject, policy };
     NewFamily::new(subject, CLIENT).cap(cap)
 }
 
-async fn logins(
+async fn log_in_concurrently(
     tenants: &[Tenant],
     subject: &str,
     policy: CapPolicy,
 ) -> Vec<Result<Issued, jeton_client::Error>> {
     let calls = (0..LOGINS).map(|n| {
         let tenant = tenants[n % tenants.len()].clone();
-        let new = login(subject, policy);
+        let new = capped_family(subject, policy);
         tokio::spawn(async move { tenant.create_family(new, CALL_TIMEOUT).await })
     });
     let responses = join_all(calls).await;
@@ -38,7 +38,7 @@ async fn logins(
 
 /// Lists the subject's families on every node until `stop` is set, and asserts that they never
 /// exceed the cap.
-fn watch(tenants: &[Tenant], subject: &str, stop: &Arc<AtomicBool>) -> Vec<Watcher> {
+fn spawn_cap_watchers(tenants: &[Tenant], subject: &str, stop: &Arc<AtomicBool>) -> Vec<Watcher> {
     let watcher = |tenant: &Tenant| {
         let tenant = tenant.clone();
         let stop = Arc::clone(stop);
@@ -64,8 +64,8 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
 
     let stop = Arc::new(AtomicBool::new(false));
-    let watchers = watch(&tenants, "alice", &stop);
-    let responses = logins(&tenants, "alice", CapPolicy::EvictOldest).await;
+    let watchers = spawn_cap_watchers(&tenants, "alice", &stop);
+    let responses = log_in_concurrently(&tenants, "alice", CapPolicy::EvictOldest).await;
     stop.store(true, Ordering::SeqCst);
     for watcher in watchers {
         assert!(watcher.await?? > 0, "a watcher never listed the families");
@@ -87,10 +87,10 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
 
     // Replay the logins in position order against a model of the active families. Each login after
     // the third evicts the oldest active one. `None` stands for an unseen login.
-    let mut live: VecDeque<Option<FamilyId>> = VecDeque::new();
+    let mut active: VecDeque<Option<FamilyId>> = VecDeque::new();
     // Once unseen logins fill the cap, any number of further unseen logins may have evicted each
     // other without a trace.
-    let mut are_uncounted = false;
+    let mut may_miss_unseen = false;
     for issued in &created {
         let evicted: Vec<_> = issued
             .evicted
@@ -100,36 +100,36 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
 
         // If the reported eviction differs from the model's, an unseen login came in between.
         loop {
-            let full = live.len() == FAMILY_CAP as usize;
-            let expected: Vec<_> = live.front().filter(|_| full).copied().into_iter().collect();
-            live.drain(..expected.len());
+            let full = active.len() == FAMILY_CAP as usize;
+            let expected: Vec<_> = active.front().filter(|_| full).copied().into_iter().collect();
+            active.drain(..expected.len());
             if evicted == expected {
                 break;
             }
 
             assert!(unseen > 0, "{evicted:?} instead of {expected:?}");
             unseen -= 1;
-            live.push_back(None);
-            are_uncounted |=
-                live.iter().flatten().count() == 0 && live.len() == FAMILY_CAP as usize;
+            active.push_back(None);
+            may_miss_unseen |=
+                active.iter().flatten().count() == 0 && active.len() == FAMILY_CAP as usize;
         }
-        live.push_back(Some(issued.family));
+        active.push_back(Some(issued.family));
     }
-    assert!(unseen == 0 || are_uncounted, "{unseen} unseen logins evicted nothing");
+    assert!(unseen == 0 || may_miss_unseen, "{unseen} unseen logins evicted nothing");
 
     // Every node lists exactly the model's active families.
-    let live: Vec<FamilyId> = live.into_iter().flatten().collect();
+    let active: Vec<FamilyId> = active.into_iter().flatten().collect();
     for tenant in &tenants {
         let page = tenant.list_families(&Families::of_subject("alice"), None, CALL_TIMEOUT).await?;
         let listed: Vec<FamilyId> = page.value.families.iter().map(|view| view.family).collect();
-        assert_eq!(listed, live, "the newest three, in the order of creation");
+        assert_eq!(listed, active, "the newest three, in the order of creation");
     }
 
     // Validate a sample of all tokens, and the three newest.
     for issued in created.iter().step_by(37).chain(created.iter().rev().take(3)) {
         let validation = tenants[0].validate(&issued.token, Check::new(), CALL_TIMEOUT).await?;
         let is_active = matches!(validation, Validation::Active(_));
-        assert_eq!(is_active, live.contains(&issued.family), "{validation:?}");
+        assert_eq!(is_active, active.contains(&issued.family), "{validation:?}");
     }
     Ok(())
 }
@@ -140,7 +140,7 @@ async fn deny_policy_admits_exactly_the_cap() -> Result<()> {
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
 
     let mut admitted = Vec::new();
-    for response in logins(&tenants, "bob", CapPolicy::Deny).await {
+    for response in log_in_concurrently(&tenants, "bob", CapPolicy::Deny).await {
         match response {
             Ok(issued) => admitted.push(issued),
             Err(error) => match error.refusal() {
@@ -153,12 +153,13 @@ async fn deny_policy_admits_exactly_the_cap() -> Result<()> {
 
     // After one family is revoked, the cap admits exactly one new family.
     tenants[1].revoke_family(admitted[0].family, None, CALL_TIMEOUT).await?;
-    tenants[2].create_family(login("bob", CapPolicy::Deny), CALL_TIMEOUT).await?;
-    let Err(full) = tenants[0].create_family(login("bob", CapPolicy::Deny), CALL_TIMEOUT).await
+    tenants[2].create_family(capped_family("bob", CapPolicy::Deny), CALL_TIMEOUT).await?;
+    let Err(cap_error) =
+        tenants[0].create_family(capped_family("bob", CapPolicy::Deny), CALL_TIMEOUT).await
     else {
         bail!("a fourth family was created despite the cap")
     };
-    assert!(matches!(full.refusal(), Some(Refusal::CapReached { .. })), "{full}");
+    assert!(matches!(cap_error.refusal(), Some(Refusal::CapReached { .. })), "{cap_error}");
 
     let count = tenants[0].count_families(&Families::of_subject("bob"), CALL_TIMEOUT).await?;
     assert_eq!((count.value.families, count.value.at_least), (u64::from(FAMILY_CAP), false));
@@ -170,12 +171,12 @@ async fn count_listed(tenant: &Tenant, families: &Families) -> Result<BTreeMap<F
     let mut page = None::<String>;
     let mut occurrences = BTreeMap::new();
     loop {
-        let read = tenant.list_families(families, page.as_deref(), CALL_TIMEOUT).await?.value;
-        for view in read.families {
+        let listing = tenant.list_families(families, page.as_deref(), CALL_TIMEOUT).await?.value;
+        for view in listing.families {
             assert!(view.payload.is_empty());
             *occurrences.entry(view.family).or_insert(0) += 1;
         }
-        page = read.next;
+        page = listing.next;
         if page.is_none() {
             return Ok(occurrences);
         }
@@ -234,8 +235,8 @@ async fn count_is_exact_up_to_ten_thousand_and_a_lower_bound_above() -> Result<(
     let tenant = world.tenant_on(1)?;
     let filter = Families::of_subject("dave");
 
-    for (more, expected) in [(10_000, (10_000, false)), (1, (10_000, true))] {
-        world.create_families("dave", more).await?;
+    for (added, expected) in [(10_000, (10_000, false)), (1, (10_000, true))] {
+        world.create_families("dave", added).await?;
         let count = tenant.count_families(&filter, CALL_TIMEOUT).await?.value;
         assert_eq!((count.families, count.at_least), expected);
     }

@@ -45,27 +45,27 @@ fn unknown_config_key_is_named_in_the_error() -> Result<()> {
 #[tokio::test]
 async fn node_refuses_to_start_if_its_port_or_data_directory_is_in_use() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
-    let taken = world.cluster.endpoints().remove(0);
-    let taken = taken.trim_start_matches("http://");
+    let used_address = world.cluster.endpoints().remove(0);
+    let used_address = used_address.trim_start_matches("http://");
     let dir = TempDir::new()?;
     let unused_dir = dir.path().display().to_string();
 
-    let port_taken = jeton(&[
+    let port_conflict = jeton(&[
         "server",
         "--data-dir",
         &unused_dir,
         "--client-listen",
-        taken,
+        used_address,
         "--peer-listen",
         "127.0.0.1:0",
     ])?;
-    let message = output_text(&port_taken);
+    let message = output_text(&port_conflict);
     // 75 is EX_TEMPFAIL in sysexits.h.
-    assert_eq!(port_taken.status.code(), Some(75), "{message}");
-    assert!(message.contains(taken), "the address is not named: {message}");
+    assert_eq!(port_conflict.status.code(), Some(75), "{message}");
+    assert!(message.contains(used_address), "the address is not named: {message}");
 
     let used_dir = world.cluster.data_dir(0).display().to_string();
-    let dir_taken = jeton(&[
+    let dir_conflict = jeton(&[
         "server",
         "--data-dir",
         &used_dir,
@@ -74,8 +74,8 @@ async fn node_refuses_to_start_if_its_port_or_data_directory_is_in_use() -> Resu
         "--peer-listen",
         "127.0.0.1:0",
     ])?;
-    let message = output_text(&dir_taken);
-    assert_eq!(dir_taken.status.code(), Some(75), "{message}");
+    let message = output_text(&dir_conflict);
+    assert_eq!(dir_conflict.status.code(), Some(75), "{message}");
     assert!(message.contains(&used_dir), "the directory is not named: {message}");
     Ok(())
 }

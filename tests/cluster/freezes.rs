@@ -30,10 +30,11 @@ async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
         ensure!(matches!(before, Validation::Active(_)), "{before:?}");
 
         world.cluster.process(frozen).freeze()?;
-        let other = world.tenant_on((frozen + 1) % 3)?;
+        let via_other_node = world.tenant_on((frozen + 1) % 3)?;
         // The revocation succeeds only after the other nodes have elected a new leader. The frozen
         // node knows about neither the election nor the revocation.
-        let cut = other.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
+        let cutoff_position =
+            via_other_node.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
 
         let reads: Vec<_> = (0..READS)
             .map(|n| {
@@ -51,8 +52,12 @@ async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
 
         for read in join_all(reads).await {
             match read?? {
-                Validation::Refused(Refusal::Revoked(by)) => ensure!(by.position == cut),
-                other => bail!("round {round}: validating a revoked token returned {other:?}"),
+                Validation::Refused(Refusal::Revoked(by)) => {
+                    ensure!(by.position == cutoff_position)
+                }
+                response => {
+                    bail!("round {round}: validating a revoked token returned {response:?}")
+                }
             }
         }
     }
@@ -77,9 +82,10 @@ async fn a_follower_that_was_frozen_catches_up_before_it_reads() -> Result<()> {
 
         // Freeze the follower, so that it misses many writes and the revocation.
         world.cluster.process(frozen).freeze()?;
-        let other = world.tenant_on((frozen + 1) % 3)?;
+        let via_other_node = world.tenant_on((frozen + 1) % 3)?;
         load.wait_for_rotations(500).await?;
-        let cut = other.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
+        let cutoff_position =
+            via_other_node.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
         let term = world.cluster.status((frozen + 1) % 3).await?.term;
 
         world.cluster.process(frozen).thaw()?;
@@ -88,15 +94,19 @@ async fn a_follower_that_was_frozen_catches_up_before_it_reads() -> Result<()> {
             .map(|family| tenant.validate(&family.token, Check::new(), CALL_TIMEOUT));
         for read in join_all(reads).await {
             match read? {
-                Validation::Refused(Refusal::Revoked(by)) => ensure!(by.position == cut),
-                other => bail!("round {round}: validating a revoked token returned {other:?}"),
+                Validation::Refused(Refusal::Revoked(by)) => {
+                    ensure!(by.position == cutoff_position)
+                }
+                response => {
+                    bail!("round {round}: validating a revoked token returned {response:?}")
+                }
             }
         }
 
         // The resumed follower must not force an election.
         load.wait_for_rotations(500).await?;
-        let after = world.cluster.status(frozen).await?.term;
-        ensure!(after == term, "the follower raised the term from {term} to {after}");
+        let new_term = world.cluster.status(frozen).await?.term;
+        ensure!(new_term == term, "the follower raised the term from {term} to {new_term}");
     }
 
     load.stop().await?;

@@ -15,7 +15,7 @@ use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, binary};
 /// Runs the workload and the kills of `plan` on a new cluster, and checks the results. Two nodes
 /// use the native storage engine and one uses sled, so equal digests also show that the engines
 /// agree.
-async fn drill(plan: Plan, flags: &[&str]) -> Result<()> {
+async fn run_drill(plan: Plan, flags: &[&str]) -> Result<()> {
     let mut spec = ClusterSpec::small(binary()?, 3);
     spec.flags = flags.iter().map(Into::into).collect();
     spec.settings = vec![("1:state_engine".into(), "sled".into())];
@@ -65,13 +65,13 @@ fn plan(seed: u64, kill: Kill) -> Plan {
 #[tokio::test]
 async fn nothing_acknowledged_is_lost_when_leaders_die() -> Result<()> {
     // Rows are written to sled only at a checkpoint, so make checkpoints frequent.
-    drill(plan(11, Kill::Leader), &["--checkpoint-bytes", "1048576"]).await
+    run_drill(plan(11, Kill::Leader), &["--checkpoint-bytes", "1048576"]).await
 }
 
 #[tokio::test]
 async fn nothing_acknowledged_is_lost_when_all_nodes_die_at_once() -> Result<()> {
     // Write checkpoints and base files constantly, so that some kills interrupt them.
-    let small = ["--checkpoint-bytes", "1048576", "--base-bytes-min", "1048576"];
-    let more = ["--overlay-bytes-max", "4194304", "--log-segment-bytes", "1048576"];
-    drill(plan(12, Kill::All), &[small, more].concat()).await
+    let checkpoint_flags = ["--checkpoint-bytes", "1048576", "--base-bytes-min", "1048576"];
+    let size_flags = ["--overlay-bytes-max", "4194304", "--log-segment-bytes", "1048576"];
+    run_drill(plan(12, Kill::All), &[checkpoint_flags, size_flags].concat()).await
 }

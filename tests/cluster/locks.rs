@@ -25,11 +25,11 @@ async fn waiters_keep_their_queue_position_across_failovers() -> Result<()> {
     };
 
     // Queue three waiters. Each must appear in the queue before the next one starts.
-    let mut waiting = Vec::new();
+    let mut waiters = Vec::new();
     for queue_position in 1..=3_u32 {
         let tenant = world.clients[queue_position as usize % 3].tenant(TENANT)?;
         let acquire = long_lease(120);
-        waiting.push(tokio::spawn(async move { tenant.acquire(acquire, CALL_TIMEOUT).await }));
+        waiters.push(tokio::spawn(async move { tenant.acquire(acquire, CALL_TIMEOUT).await }));
 
         let deadline = Instant::now() + CALL_TIMEOUT;
         while world.tenant()?.get_lock(lock, Default::default(), CALL_TIMEOUT).await?.value.waiters
@@ -54,8 +54,8 @@ async fn waiters_keep_their_queue_position_across_failovers() -> Result<()> {
     // Each release must pass the lock to the next waiter in the original order.
     let mut fence = first.fence();
     ensure!(first.release(CALL_TIMEOUT).await?, "the lease was lost in a failover");
-    for (queue_position, waiting) in waiting.into_iter().enumerate() {
-        let granted = timeout(CALL_TIMEOUT * 2, waiting).await.context("no grant in time")???;
+    for (queue_position, waiter) in waiters.into_iter().enumerate() {
+        let granted = timeout(CALL_TIMEOUT * 2, waiter).await.context("no grant in time")???;
         let Acquisition::Granted(lease) = granted else {
             bail!("waiter {queue_position}: {granted:?}")
         };
@@ -104,20 +104,20 @@ async fn a_hundred_callers_on_three_nodes_share_one_flight() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     let executions = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
-    let mut after = Fence(0);
+    let mut stale_fence = Fence(0);
 
     for round in 0..3 {
         let callers = (0..100).map(|n| {
             let tenant = tenants[n % 3].clone();
             let executions = executions.clone();
-            let flight = SingleFlight::new("flight", b"what all callers know").after(after);
+            let flight = SingleFlight::new("flight", b"what all callers know").after(stale_fence);
             tokio::spawn(async move {
-                let once = async |_: &jeton_client::Lease| {
+                let work = async |_: &jeton_client::Lease| {
                     let nth = executions.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
                     tokio::time::sleep(Duration::from_millis(30)).await;
                     Ok::<_, std::io::Error>(nth.to_string().into_bytes())
                 };
-                tenant.single_flight(&flight, CALL_TIMEOUT, once).await
+                tenant.single_flight(&flight, CALL_TIMEOUT, work).await
             })
         });
 
@@ -127,15 +127,16 @@ async fn a_hundred_callers_on_three_nodes_share_one_flight() -> Result<()> {
             results.insert((outcome.fence, outcome.result.to_vec()));
         }
         ensure!(results.len() == 1, "the callers got different results: {results:?}");
-        let done = executions.load(std::sync::atomic::Ordering::SeqCst);
-        ensure!(done == round + 1, "{done} executions after round {round}");
+        let execution_count = executions.load(std::sync::atomic::Ordering::SeqCst);
+        ensure!(execution_count == round + 1, "{execution_count} executions after round {round}");
 
         // Treat this result as stale, so that the next round needs a newer one.
-        after = results.first().context("a result")?.0;
+        stale_fence = results.first().context("a result")?.0;
     }
 
     // No flight is running and no newer result exists, which is reported as `Grounded`.
-    let none = tenants[1].await_result("flight", after, Duration::ZERO, CALL_TIMEOUT).await?;
-    ensure!(none == Awaited::Grounded, "{none:?}");
+    let awaited =
+        tenants[1].await_result("flight", stale_fence, Duration::ZERO, CALL_TIMEOUT).await?;
+    ensure!(awaited == Awaited::Grounded, "{awaited:?}");
     Ok(())
 }

@@ -39,12 +39,12 @@ async fn node_bootstrapped_from_a_base_file_serves_and_votes() -> Result<()> {
     }
 
     // Add a node as a learner (`false`). It serves reads, but doesn't vote.
-    let new = world.cluster.grow()?;
-    let id = world.cluster.join(new, false).await?;
-    let status = world.cluster.status(new).await?;
+    let new_node = world.cluster.grow()?;
+    let id = world.cluster.join(new_node, false).await?;
+    let status = world.cluster.status(new_node).await?;
     ensure!(status.base_index.is_some(), "the new node received no base file: {status:?}");
     ensure!(!voters(&world).await?.contains(&id), "the learner is a voter");
-    let tenant = world.tenant_on(new)?;
+    let tenant = world.tenant_on(new_node)?;
     let read = tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
     ensure!(matches!(read, Validation::Active(_)), "{read:?}");
 
@@ -56,10 +56,14 @@ async fn node_bootstrapped_from_a_base_file_serves_and_votes() -> Result<()> {
     load.wait_for_rotations(200).await?;
 
     // Revoke through the new node, and check the result on an old node.
-    let cut = tenant.revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT).await?;
+    let cutoff_position = tenant.revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT).await?;
     let read = world.tenant_on(0)?.validate(&families[1].token, Check::new(), CALL_TIMEOUT).await?;
     let Validation::Refused(Refusal::Revoked(by)) = read else { bail!("{read:?}") };
-    ensure!(by.position == cut, "revoked at {:?}, not {cut:?}", by.position);
+    ensure!(
+        by.position == cutoff_position,
+        "revoked at {:?}, not {cutoff_position:?}",
+        by.position
+    );
 
     println!("{} rotations", load.stop().await?);
     world.cluster.stop_all(CALL_TIMEOUT).await
@@ -68,8 +72,8 @@ async fn node_bootstrapped_from_a_base_file_serves_and_votes() -> Result<()> {
 #[tokio::test]
 async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
-    let new = world.cluster.grow()?;
-    let address = world.cluster.peer_address(new);
+    let new_node = world.cluster.grow()?;
+    let address = world.cluster.peer_address(new_node);
     let (leader, _) = leader_status(&world).await?;
     let follower = world.cluster.endpoints()[(leader + 1) % 3].clone();
 
@@ -85,7 +89,7 @@ async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> 
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
-    world.cluster.wait_node_ready(new, Instant::now() + STARTUP_TIMEOUT).await?;
+    world.cluster.wait_node_ready(new_node, Instant::now() + STARTUP_TIMEOUT).await?;
 
     // Repeat the call, as a caller would after a timeout. It must return the same id. Repeating it
     // with `true` also promotes the learner to a voter.
@@ -136,8 +140,8 @@ async fn repeated_leadership_transfers_fail_no_calls() -> Result<()> {
 #[tokio::test]
 async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
-    let new = world.cluster.grow()?;
-    world.cluster.join(new, true).await?;
+    let new_node = world.cluster.grow()?;
+    world.cluster.join(new_node, true).await?;
     let families = world.create_families("mallory", 2).await?;
     let load = Load::start(&world, 16).await?;
     load.wait_for_rotations(100).await?;
@@ -146,7 +150,7 @@ async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
     let (leader, status) = leader_status(&world).await?;
     let removed = world.tenant_on(leader)?;
     world.cluster.client(leader)?.admin().remove_member(status.node_id, CALL_TIMEOUT).await?;
-    let cut = world
+    let cutoff_position = world
         .tenant_on((leader + 1) % 4)?
         .revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT)
         .await?;
@@ -160,7 +164,7 @@ async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
     let read = removed.validate(&families[0].token, Check::new(), Duration::from_secs(2)).await;
     match read {
         Ok(Validation::Active(_)) => bail!("a removed node served a stale read"),
-        Ok(Validation::Refused(Refusal::Revoked(by))) => ensure!(by.position == cut),
+        Ok(Validation::Refused(Refusal::Revoked(by))) => ensure!(by.position == cutoff_position),
         Ok(other) => bail!("{other:?}"),
         Err(error) => println!("the removed node returned {error}"),
     }
@@ -203,20 +207,20 @@ async fn a_node_that_lost_its_disk_is_refused_and_can_be_replaced() -> Result<()
     let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 16).await?;
     let (leader, status) = leader_status(&world).await?;
-    let lost = (leader + 1) % 3;
-    let id = world.cluster.status(lost).await?.node_id;
+    let damaged_node = (leader + 1) % 3;
+    let id = world.cluster.status(damaged_node).await?.node_id;
 
     // Without its data, the node could vote twice in a term. It must exit and log the remedy.
-    world.cluster.kill(lost).await?;
-    std::fs::remove_dir_all(world.cluster.data_dir(lost))?;
-    world.cluster.restart(lost)?;
+    world.cluster.kill(damaged_node).await?;
+    std::fs::remove_dir_all(world.cluster.data_dir(damaged_node))?;
+    world.cluster.restart(damaged_node)?;
     let deadline = Instant::now() + CALL_TIMEOUT;
-    while world.cluster.process(lost).is_running() {
+    while world.cluster.process(damaged_node).is_running() {
         ensure!(Instant::now() < deadline, "the node keeps running after losing its votes");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    let log = world.cluster.process(lost).log_tail(10);
+    let log = world.cluster.process(damaged_node).log_tail(10);
     ensure!(log.contains(&format!("jeton cluster remove {id}")), "{log}");
     ensure!(log.contains("jeton cluster add"), "{log}");
     load.wait_for_rotations(100).await?;
@@ -224,10 +228,10 @@ async fn a_node_that_lost_its_disk_is_refused_and_can_be_replaced() -> Result<()
     // Follow the logged advice: remove the member, and add the node again as a voter.
     let admin = world.cluster.client(leader)?.admin();
     admin.remove_member(id, CALL_TIMEOUT).await?;
-    world.cluster.restart(lost)?;
-    let new = world.cluster.join(lost, true).await?;
-    ensure!(new != id, "node id {id} was reused");
-    ensure!(voters(&world).await?.contains(&new), "the new node is not a voter");
+    world.cluster.restart(damaged_node)?;
+    let new_id = world.cluster.join(damaged_node, true).await?;
+    ensure!(new_id != id, "node id {id} was reused");
+    ensure!(voters(&world).await?.contains(&new_id), "the new node is not a voter");
     load.wait_for_rotations(100).await?;
     println!("{} rotations, term {}", load.stop().await?, status.term);
     world.cluster.stop_all(CALL_TIMEOUT).await
@@ -237,21 +241,21 @@ async fn a_node_that_lost_its_disk_is_refused_and_can_be_replaced() -> Result<()
 async fn node_that_lost_only_its_log_refuses_to_start() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     world.create_families("alice", 100).await?;
-    let lost = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
-    let admin = world.cluster.client(lost)?.admin();
+    let damaged_node = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
+    let admin = world.cluster.client(damaged_node)?.admin();
     admin.checkpoint(false, CALL_TIMEOUT).await?;
 
-    world.cluster.kill(lost).await?;
-    std::fs::remove_dir_all(world.cluster.data_dir(lost).join("log"))?;
-    world.cluster.restart(lost)?;
+    world.cluster.kill(damaged_node).await?;
+    std::fs::remove_dir_all(world.cluster.data_dir(damaged_node).join("log"))?;
+    world.cluster.restart(damaged_node)?;
 
     let deadline = Instant::now() + CALL_TIMEOUT;
-    while world.cluster.process(lost).is_running() {
+    while world.cluster.process(damaged_node).is_running() {
         ensure!(Instant::now() < deadline, "the node keeps running after losing its votes");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    let log = world.cluster.process(lost).log_tail(10);
+    let log = world.cluster.process(damaged_node).log_tail(10);
     ensure!(log.contains("data/log is lost"), "{log}");
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
@@ -263,19 +267,19 @@ async fn node_that_lost_its_log_and_state_is_refused_and_can_be_replaced() -> Re
     load.wait_for_rotations(100).await?;
 
     let (leader, _) = leader_status(&world).await?;
-    let lost = (leader + 1) % 3;
-    let id = world.cluster.status(lost).await?.node_id;
-    world.cluster.kill(lost).await?;
-    let data = world.cluster.data_dir(lost);
+    let damaged_node = (leader + 1) % 3;
+    let id = world.cluster.status(damaged_node).await?.node_id;
+    world.cluster.kill(damaged_node).await?;
+    let data = world.cluster.data_dir(damaged_node);
     for part in ["log", "state"] {
         std::fs::remove_dir_all(data.join(part))?;
     }
 
     // Every start must fail, not only the first.
     for _ in 0..2 {
-        world.cluster.restart(lost)?;
-        let status = world.cluster.process(lost).wait_for_exit(CALL_TIMEOUT).await?;
-        let log = world.cluster.process(lost).log_tail(10);
+        world.cluster.restart(damaged_node)?;
+        let status = world.cluster.process(damaged_node).wait_for_exit(CALL_TIMEOUT).await?;
+        let log = world.cluster.process(damaged_node).log_tail(10);
         // 74 is EX_IOERR in sysexits.h.
         ensure!(status.code() == Some(74), "{status}: {log}");
         ensure!(log.contains("the votes and acknowledged entries"), "{log}");
@@ -288,10 +292,10 @@ async fn node_that_lost_its_log_and_state_is_refused_and_can_be_replaced() -> Re
     let (leader, _) = leader_status(&world).await?;
     world.cluster.client(leader)?.admin().remove_member(id, CALL_TIMEOUT).await?;
     std::fs::remove_dir_all(&data)?;
-    world.cluster.restart(lost)?;
-    let new = world.cluster.join(lost, true).await?;
-    ensure!(new != id, "node id {id} was reused");
-    ensure!(voters(&world).await?.contains(&new), "the new node is not a voter");
+    world.cluster.restart(damaged_node)?;
+    let new_id = world.cluster.join(damaged_node, true).await?;
+    ensure!(new_id != id, "node id {id} was reused");
+    ensure!(voters(&world).await?.contains(&new_id), "the new node is not a voter");
     load.wait_for_rotations(100).await?;
     println!("{} rotations", load.stop().await?);
     world.cluster.stop_all(CALL_TIMEOUT).await

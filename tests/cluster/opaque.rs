@@ -18,7 +18,7 @@ const CALLERS: usize = 1_000;
 static TOKEN_COUNTER: AtomicUsize = AtomicUsize::new(0);
 
 /// Generates a unique opaque token from a counter.
-fn mint() -> OpaqueToken {
+fn new_token() -> OpaqueToken {
     let number = TOKEN_COUNTER.fetch_add(1, Ordering::SeqCst);
     OpaqueToken::new(&format!("opaque-token-of-this-test-{number}")).expect("the token is valid")
 }
@@ -32,7 +32,7 @@ async fn rotate_all(
     let calls = tokens.iter().enumerate().map(|(n, token)| {
         let tenant = tenants[n % tenants.len()].clone();
         let token = token.clone();
-        let successor = mint();
+        let successor = new_token();
         tokio::spawn(async move {
             tenant.rotate_opaque(&token, &successor, context(), CALL_TIMEOUT).await
         })
@@ -56,7 +56,7 @@ struct RotationCounts {
 }
 
 /// Counts the responses by outcome, and checks that all of them refer to `generation`.
-fn count(responses: Vec<OpaqueRotation>, generation: u64) -> Result<RotationCounts> {
+fn count_outcomes(responses: Vec<OpaqueRotation>, generation: u64) -> Result<RotationCounts> {
     let mut counts = RotationCounts::default();
     for response in responses {
         let issued = match response {
@@ -90,14 +90,15 @@ fn count(responses: Vec<OpaqueRotation>, generation: u64) -> Result<RotationCoun
 async fn concurrent_rotations_are_adopted_or_replayed_without_forking_the_family() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
-    let first = mint();
+    let first = new_token();
     let new = NewFamily::new("alice", CLIENT);
     let family = tenants[0].create_opaque_family(new, &first, CALL_TIMEOUT).await?.family;
 
     // All callers present the same token, and each proposes its own successor. One caller rotates,
     // up to `ALIASES_MAX` successors are adopted as aliases, and the rest are replays.
     let tokens = vec![first.clone(); CALLERS];
-    let first_round = count(rotate_all(&tenants, &tokens, || rotate_context().adopt()).await?, 1)?;
+    let first_round =
+        count_outcomes(rotate_all(&tenants, &tokens, || rotate_context().adopt()).await?, 1)?;
     assert_eq!(first_round.rotated, 1, "exactly one rotation");
     assert_eq!(first_round.adopted, usize::from(ALIASES_MAX), "aliases reach their limit");
     assert_eq!(first_round.replayed.len(), 1, "all replays return the same successor");
@@ -117,7 +118,7 @@ async fn concurrent_rotations_are_adopted_or_replayed_without_forking_the_family
 
     // Every caller presents the token that it received. These tokens all belong to one generation,
     // so again only one call rotates.
-    let second_round = count(
+    let second_round = count_outcomes(
         rotate_all(&tenants, &first_round.received_tokens, || rotate_context().adopt()).await?,
         2,
     )?;
@@ -137,7 +138,7 @@ async fn opaque_stampede_yields_one_successor_and_reuse_is_detected() -> Result<
     let world = TestWorld::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
-    let first = mint();
+    let first = new_token();
     let new = NewFamily::new("bob", CLIENT).grace(std::time::Duration::from_secs(20));
     let family = tenants[0].create_opaque_family(new, &first, CALL_TIMEOUT).await?.family;
 
@@ -151,7 +152,7 @@ async fn opaque_stampede_yields_one_successor_and_reuse_is_detected() -> Result<
     // Without adoption, all callers get the same successor, and few commands enter the log.
     let before = world.applied_commands(leader).await?;
     let tokens = vec![first.clone(); CALLERS];
-    let first_round = count(rotate_all(&tenants, &tokens, rotate_context).await?, 1)?;
+    let first_round = count_outcomes(rotate_all(&tenants, &tokens, rotate_context).await?, 1)?;
     assert_eq!((first_round.rotated, first_round.adopted, first_round.superseded), (1, 0, 0));
     assert_eq!(first_round.replayed.len(), 1, "one successor for all");
     let received_tokens: BTreeSet<&str> =
@@ -163,9 +164,9 @@ async fn opaque_stampede_yields_one_successor_and_reuse_is_detected() -> Result<
     // Every node handles calls with an unknown token without writing to the log.
     let before = world.applied_commands(leader).await?;
     for tenant in &tenants {
-        let forged = mint();
+        let forged = new_token();
         let response =
-            tenant.rotate_opaque(&forged, &mint(), rotate_context(), CALL_TIMEOUT).await?;
+            tenant.rotate_opaque(&forged, &new_token(), rotate_context(), CALL_TIMEOUT).await?;
         assert_eq!(response, OpaqueRotation::Refused(Refusal::NotFound));
         let touched = tenant.touch(&forged, CALL_TIMEOUT).await.map(drop);
         let error = touched.expect_err("the token was never issued");
@@ -178,9 +179,10 @@ async fn opaque_stampede_yields_one_successor_and_reuse_is_detected() -> Result<
     // carries no presentation time, so the node evaluates it at the current time.
     let change = jeton_client::FamilyUpdate::new(1).grace(std::time::Duration::ZERO);
     tenants[0].update_family(family, change, CALL_TIMEOUT).await?;
-    let caught = tenants[2].rotate_opaque(&first, &mint(), rotate_context(), CALL_TIMEOUT).await?;
-    let OpaqueRotation::Refused(Refusal::Reused(reuse)) = caught else {
-        bail!("reusing a token returned {caught:?}")
+    let reuse_response =
+        tenants[2].rotate_opaque(&first, &new_token(), rotate_context(), CALL_TIMEOUT).await?;
+    let OpaqueRotation::Refused(Refusal::Reused(reuse)) = reuse_response else {
+        bail!("reusing a token returned {reuse_response:?}")
     };
     assert!(reuse.revoked);
 

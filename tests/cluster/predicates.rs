@@ -21,12 +21,16 @@ const STEP_ROWS: &str = "10";
 /// The timeout of a `wait_for_all` call that can't succeed, because one node is frozen.
 const FROZEN_NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
-async fn families(world: &TestWorld, subject: &str, network: &str) -> Result<Vec<Issued>> {
+async fn create_families_in_network(
+    world: &TestWorld,
+    subject: &str,
+    network: &str,
+) -> Result<Vec<Issued>> {
     let tenant = world.tenant()?;
     let mut created = Vec::new();
-    for thousand in 0..FAMILIES / 1_000 {
+    for batch in 0..FAMILIES / 1_000 {
         let calls = (0..1_000).map(|n| {
-            let ip = format!("{network}.{thousand}.{}", n % 250 + 1);
+            let ip = format!("{network}.{batch}.{}", n % 250 + 1);
             tenant.create_family(NewFamily::new(subject, CLIENT).ip(&ip), CALL_TIMEOUT)
         });
         for issued in join_all(calls).await {
@@ -36,7 +40,7 @@ async fn families(world: &TestWorld, subject: &str, network: &str) -> Result<Vec
     Ok(created)
 }
 
-async fn progress(tenant: &Tenant, revocation: Position) -> Result<SweepProgress> {
+async fn sweep_progress(tenant: &Tenant, revocation: Position) -> Result<SweepProgress> {
     let response = tenant.revocation(revocation, Consistency::Linearizable, CALL_TIMEOUT).await?;
     response.value.sweep.context("the revocation has no sweep")
 }
@@ -56,14 +60,14 @@ async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failo
 {
     // Use small sweep steps, so that the sweep is still running when the leader is killed.
     let mut world = TestWorld::new(&["--revocation-step-rows", STEP_ROWS]).await?;
-    let office = families(&world, "clerk", "10.1").await?;
-    let home = families(&world, "clerk", "192.168").await?;
+    let office = create_families_in_network(&world, "clerk", "10.1").await?;
+    let home = create_families_in_network(&world, "clerk", "192.168").await?;
 
-    let cut = || Cut::of_whole_tenant().ip("10.0.0.0/8").reason("breach");
+    let office_predicate = || Cut::of_whole_tenant().ip("10.0.0.0/8").reason("breach");
     let tenant = world.tenant()?;
-    let dry_run = tenant.count_matching(&cut(), CALL_TIMEOUT).await?;
+    let dry_run = tenant.count_matching(&office_predicate(), CALL_TIMEOUT).await?;
     ensure!((dry_run.families, dry_run.exact) == (FAMILIES as u64, true), "{dry_run:?}");
-    let revoked = tenant.revoke_matching(cut(), CALL_TIMEOUT).await?;
+    let revoked = tenant.revoke_matching(office_predicate(), CALL_TIMEOUT).await?;
     let position = revoked.revocation;
     ensure!(revoked.predicate && revoked.matched == Some(dry_run), "{revoked:?}");
 
@@ -94,7 +98,7 @@ async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failo
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
-        let sweep = progress(&tenant, position).await?;
+        let sweep = sweep_progress(&tenant, position).await?;
         if sweep.looked > 0 {
             break;
         }
@@ -105,15 +109,15 @@ async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failo
     // A surviving node reports the committed progress: the sweep has not finished.
     let rows = 2 * FAMILIES as u64;
     let survivor = world.tenant_on((leader + 1) % 3)?;
-    let taken_over = progress(&survivor, position).await?;
-    ensure!(taken_over.done_at.is_none() && taken_over.looked < rows, "{taken_over:?}");
+    let at_failover = sweep_progress(&survivor, position).await?;
+    ensure!(at_failover.done_at.is_none() && at_failover.looked < rows, "{at_failover:?}");
 
     let deadline = Instant::now() + STARTUP_TIMEOUT;
-    let mut sweep = taken_over;
+    let mut sweep = at_failover;
     while sweep.done_at.is_none() {
         ensure!(Instant::now() < deadline, "the sweep has stopped: {sweep:?}");
         let before = sweep;
-        sweep = progress(&survivor, position).await?;
+        sweep = sweep_progress(&survivor, position).await?;
         ensure!(sweep.looked >= before.looked, "the sweep lost progress: {before:?}, {sweep:?}");
     }
     ensure!(sweep.families == FAMILIES as u64 && sweep.looked >= rows, "{sweep:?}");

@@ -35,7 +35,7 @@ fn valid_consumption(code: &str) -> Consumption {
 
 /// Consumes one code from `callers` concurrent callers, and kills the leader meanwhile if `kill` is
 /// set. Returns the request ids of the callers that succeeded.
-async fn stampede(
+async fn consume_concurrently(
     world: &mut TestWorld,
     code: &str,
     callers: usize,
@@ -44,11 +44,11 @@ async fn stampede(
     let tenants = tenants(world)?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
 
-    let start = Arc::new(Barrier::new(callers + 1));
+    let barrier = Arc::new(Barrier::new(callers + 1));
     let calls: Vec<_> = (0..callers)
         .map(|nth| {
             let tenant = tenants[nth % tenants.len()].clone();
-            let start = Arc::clone(&start);
+            let barrier = Arc::clone(&barrier);
             // Derive a request id that is unique to this caller and this code.
             let mut request_id = [0; 16];
             request_id[..8].copy_from_slice(&(nth as u64 + 1).to_be_bytes());
@@ -56,13 +56,13 @@ async fn stampede(
             let request_id = RequestId(request_id);
             let consumption = valid_consumption(code);
             tokio::spawn(async move {
-                start.wait().await;
+                barrier.wait().await;
                 (request_id, tenant.consume(consumption.request_id(request_id), CALL_TIMEOUT).await)
             })
         })
         .collect();
 
-    start.wait().await;
+    barrier.wait().await;
     if kill {
         world.cluster.kill(leader).await?;
     }
@@ -98,7 +98,7 @@ async fn code_is_consumed_once_despite_concurrency_and_leader_kills() -> Result<
         let refused = world.tenant()?.consume(wrong_client.clone(), CALL_TIMEOUT).await?;
         ensure!(refused == Consumed::Refused(Refusal::PreconditionFailed), "{refused:?}");
 
-        let winners = stampede(&mut world, &code, callers, kill).await?;
+        let winners = consume_concurrently(&mut world, &code, callers, kill).await?;
         ensure!(winners.len() == 1, "{} of {callers} callers consumed the code", winners.len());
 
         // The winner's retries get the same response from every node.
@@ -159,7 +159,7 @@ async fn concurrent_compare_and_swap_loses_no_updates() -> Result<()> {
 }
 
 #[tokio::test]
-async fn code_creates_one_family_and_its_replay_revokes_it() -> Result<()> {
+async fn code_creates_one_family_which_is_revoked_if_the_code_is_replayed() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     put_code(&tenants[0], "redeemed").await?;
@@ -198,14 +198,14 @@ async fn dpop_proof_is_accepted_once_and_indexed_records_are_listed_once() -> Re
 
     // Read the cluster's clock from a record's creation time.
     put_code(&tenants[0], "clock").await?;
-    let seen =
+    let clock_record =
         tenants[0].get_record(CODE, digest("clock"), Consistency::Linearizable, CALL_TIMEOUT);
-    let later = UnixMs(seen.await?.value.created_at.0 + 60_000);
+    let expires_at = UnixMs(clock_record.await?.value.created_at.0 + 60_000);
 
     // Of 60 concurrent presentations of one `jti`, exactly one must be accepted.
     let calls = (0..60).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
-        async move { tenant.seen_once("dpop", CLIENT, "jti-1", later, CALL_TIMEOUT).await }
+        async move { tenant.seen_once("dpop", CLIENT, "jti-1", expires_at, CALL_TIMEOUT).await }
     });
     let seen = join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     ensure!(seen.iter().filter(|seen| **seen == Seen::Fresh).count() == 1, "{seen:?}");

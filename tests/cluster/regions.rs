@@ -31,7 +31,7 @@ async fn start_multi_region(flags: &[&str]) -> Result<TestWorld> {
     Ok(world)
 }
 
-async fn redis(world: &TestWorld, node: usize) -> Result<RedisConnection> {
+async fn connect_redis(world: &TestWorld, node: usize) -> Result<RedisConnection> {
     let config = world.cluster.config(vec![world.cluster.endpoints().swap_remove(node)]);
     Ok(RedisConnection::log_in(&config, &TenantId::new(TENANT)?).await?)
 }
@@ -51,17 +51,20 @@ async fn scripts_on_a_shared_key_run_once_and_in_connection_order() -> Result<()
     let world = start_multi_region(&[]).await?;
 
     let callers = (0..6).map(async |caller| {
-        let mut connection = redis(&world, caller % 3).await?;
+        let mut connection = connect_redis(&world, caller % 3).await?;
         let caller_key = format!("own-{caller}");
-        let mut seen = Vec::new();
+        let mut shared_counts = Vec::new();
         for round in 1..=5 {
-            let counted =
+            let counts =
                 increment(&mut connection, &[&caller_key, "shared", "shared", &caller_key]).await?;
-            ensure!([counted[0], counted[3]] == [2 * round - 1, 2 * round], "{counted:?}");
-            seen.extend_from_slice(&counted[1..3]);
+            ensure!([counts[0], counts[3]] == [2 * round - 1, 2 * round], "{counts:?}");
+            shared_counts.extend_from_slice(&counts[1..3]);
         }
-        ensure!(seen.is_sorted(), "a connection got counts out of order: {seen:?}");
-        Ok(seen)
+        ensure!(
+            shared_counts.is_sorted(),
+            "a connection got counts out of order: {shared_counts:?}"
+        );
+        Ok(shared_counts)
     });
 
     // Six callers made ten increments each, and every value must have been returned once.
@@ -75,14 +78,14 @@ async fn scripts_on_a_shared_key_run_once_and_in_connection_order() -> Result<()
 async fn pipelined_scripts_share_log_entries_and_fail_independently() -> Result<()> {
     let world = start_multi_region(&[]).await?;
     let leader = world.cluster.leader(STARTUP_TIMEOUT).await?;
-    let mut connection = redis(&world, (leader + 1) % 3).await?;
+    let mut connection = connect_redis(&world, (leader + 1) % 3).await?;
     let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
 
     let before = world.applied_commands(leader).await?;
-    let counted =
+    let counts =
         increment(&mut connection, &keys.iter().map(String::as_str).collect::<Vec<_>>()).await?;
     let commands = world.applied_commands(leader).await? - before;
-    ensure!(counted == [1; 40] && commands < 30, "{counted:?} in {commands} commands");
+    ensure!(counts == [1; 40] && commands < 30, "{counts:?} in {commands} commands");
 
     // A failing script must not affect its neighbours in the pipeline.
     let count = vec!["EVAL", INCREMENT_SCRIPT, "1", "0"];
@@ -95,17 +98,17 @@ async fn pipelined_scripts_share_log_entries_and_fail_independently() -> Result<
 }
 
 #[tokio::test]
-async fn each_script_of_a_pipeline_counts_once_towards_a_limit() -> Result<()> {
+async fn pipelined_script_counts_only_once_towards_the_rate_limit() -> Result<()> {
     let world = start_multi_region(&["--limits", r#"[{ tenant = "*", per_second = 50 }]"#]).await?;
     let mut connection =
-        redis(&world, (world.cluster.leader(STARTUP_TIMEOUT).await? + 1) % 3).await?;
+        connect_redis(&world, (world.cluster.leader(STARTUP_TIMEOUT).await? + 1) % 3).await?;
 
     // The 40 scripts don't fit into one log entry, so the node tries to batch most of them several
     // times. Counting each attempt would exceed the limit of 50.
     let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
-    let counted =
+    let counts =
         increment(&mut connection, &keys.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-    ensure!(counted == [1; 40], "{counted:?}");
+    ensure!(counts == [1; 40], "{counts:?}");
     Ok(())
 }
 
@@ -117,7 +120,7 @@ async fn script_queued_at_a_frozen_leader_does_not_run_after_later_commands() ->
     // Cause contention on the key. From then on, the followers forward scripts for this key to the
     // leader.
     let contend = (0..3).map(async |node| {
-        let mut connection = redis(&world, node).await?;
+        let mut connection = connect_redis(&world, node).await?;
         for _ in 0..8 {
             increment(&mut connection, &["shared"]).await?;
         }
@@ -135,7 +138,7 @@ async fn script_queued_at_a_frozen_leader_does_not_run_after_later_commands() ->
     // If the old leader ran the queued script now, the next increment would return 1002.
     world.cluster.process(leader).thaw()?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
-    let counted = increment(&mut redis(&world, leader).await?, &["shared"]).await?;
-    ensure!(counted == [1001], "{counted:?}");
+    let counts = increment(&mut connect_redis(&world, leader).await?, &["shared"]).await?;
+    ensure!(counts == [1001], "{counts:?}");
     Ok(())
 }

@@ -60,11 +60,11 @@ impl Decision {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "not a test: the process that another test starts and kills"]
 async fn child_process() -> Result<()> {
-    let role = std::env::var(SERVER_ENV).context(SERVER_ENV)?;
-    let (endpoints, positions) = role.split_once(' ').context("endpoints, then sessions")?;
+    let settings = std::env::var(SERVER_ENV).context(SERVER_ENV)?;
+    let (endpoints, positions) = settings.split_once(' ').context("endpoints, then sessions")?;
     let positions: Vec<Position> =
         positions.split(',').map(|text| Ok(Position(text.parse()?))).collect::<Result<_>>()?;
-    let names: Vec<String> = (0..positions.len()).map(session).collect();
+    let names: Vec<String> = (0..positions.len()).map(session_name).collect();
 
     let client = Client::connect(Config::new(endpoints.split(','))).await?;
     let options = ViewOptions { max_staleness: MAX_STALENESS, ..ViewOptions::default() };
@@ -90,9 +90,11 @@ async fn child_process() -> Result<()> {
                 };
 
                 // Report each changed verdict, and the first verdict after a pause.
-                let should_report = last_verdicts[number].is_none_or(|(before, at)| {
-                    before != verdict || checked_ns.saturating_sub(at) > PAUSE_THRESHOLD_NS
-                });
+                let should_report =
+                    last_verdicts[number].is_none_or(|(last_verdict, last_checked_ns)| {
+                        last_verdict != verdict
+                            || checked_ns.saturating_sub(last_checked_ns) > PAUSE_THRESHOLD_NS
+                    });
                 last_verdicts[number] = Some((verdict, checked_ns));
                 if should_report {
                     Decision { session: number, verdict, checked_ns }.print();
@@ -102,7 +104,7 @@ async fn child_process() -> Result<()> {
     })
 }
 
-fn session(number: usize) -> String {
+fn session_name(number: usize) -> String {
     format!("sid-{number}")
 }
 
@@ -116,12 +118,12 @@ async fn paused_resource_server_never_accepts_a_revoked_session_after_the_stalen
 
     let mut positions = Vec::new();
     for number in 0..pauses.len() {
-        let new = NewSession::new(session(number).as_str(), SUBJECT);
+        let new = NewSession::new(session_name(number).as_str(), SUBJECT);
         positions.push(tenant.create_session(new, CALL_TIMEOUT).await?.position.0.to_string());
     }
 
-    let role = format!("{} {}", world.cluster.endpoints().join(","), positions.join(","));
-    let mut server = Server::start(&role, pauses.len())?;
+    let settings = format!("{} {}", world.cluster.endpoints().join(","), positions.join(","));
+    let mut server = Server::start(&settings, pauses.len())?;
     for (number, pause) in pauses.into_iter().enumerate() {
         while server.last_verdicts[number] != Some(VerdictKind::Active) {
             server.next_decision().await?;
@@ -129,30 +131,33 @@ async fn paused_resource_server_never_accepts_a_revoked_session_after_the_stalen
 
         // End the session while the server is paused.
         server.process.freeze().await?;
-        tenant.end_session(session(number).as_str(), None, CALL_TIMEOUT).await?;
+        tenant.end_session(session_name(number).as_str(), None, CALL_TIMEOUT).await?;
         let revoked_ns = clock_ns();
         tokio::time::sleep(pause).await;
         let resumed_ns = clock_ns();
         server.process.thaw().await?;
 
         // The server may still accept the session within the staleness limit, but never later.
-        let late_ns = revoked_ns + MAX_STALENESS.as_nanos();
-        let mut first = None;
+        let stale_after_ns = revoked_ns + MAX_STALENESS.as_nanos();
+        let mut first_verdict = None;
         while server.last_verdicts[number] != Some(VerdictKind::Denied) {
-            let line = server.next_decision().await?;
-            if line.session != number {
+            let decision = server.next_decision().await?;
+            if decision.session != number {
                 continue;
             }
 
-            let is_outside_pause = !(revoked_ns..resumed_ns).contains(&line.checked_ns);
-            ensure!(is_outside_pause, "the server ran during the pause: {line:?}");
-            let is_late = line.verdict == VerdictKind::Active && line.checked_ns > late_ns;
-            ensure!(!is_late, "active {} ns after logout", line.checked_ns - revoked_ns);
-            if line.checked_ns >= resumed_ns {
-                first = first.or(Some(line.verdict));
+            let is_outside_pause = !(revoked_ns..resumed_ns).contains(&decision.checked_ns);
+            ensure!(is_outside_pause, "the server ran during the pause: {decision:?}");
+            let is_late =
+                decision.verdict == VerdictKind::Active && decision.checked_ns > stale_after_ns;
+            ensure!(!is_late, "active {} ns after logout", decision.checked_ns - revoked_ns);
+            if decision.checked_ns >= resumed_ns {
+                first_verdict = first_verdict.or(Some(decision.verdict));
             }
         }
-        println!("after a pause of {pause:?} the verdict was {first:?}, and finally Denied");
+        println!(
+            "after a pause of {pause:?} the verdict was {first_verdict:?}, and finally Denied"
+        );
     }
 
     drop(server);
@@ -167,17 +172,17 @@ struct Server {
 }
 
 impl Server {
-    fn start(role_value: &str, sessions: usize) -> Result<Self> {
+    fn start(settings: &str, sessions: usize) -> Result<Self> {
         let (sender, decisions) = mpsc::unbounded_channel();
-        let role = "resource_servers::child_process";
-        let process = Actor::start(role, (SERVER_ENV, role_value), Decision::parse, sender)?;
+        let test_name = "resource_servers::child_process";
+        let process = Actor::start(test_name, (SERVER_ENV, settings), Decision::parse, sender)?;
         Ok(Self { process, decisions, last_verdicts: vec![None; sessions] })
     }
 
     async fn next_decision(&mut self) -> Result<Decision> {
-        let line = timeout(CALL_TIMEOUT, self.decisions.recv()).await.context("no verdict")?;
-        let line = line.context("the resource server has exited")?;
-        self.last_verdicts[line.session] = Some(line.verdict);
-        Ok(line)
+        let decision = timeout(CALL_TIMEOUT, self.decisions.recv()).await.context("no verdict")?;
+        let decision = decision.context("the resource server has exited")?;
+        self.last_verdicts[decision.session] = Some(decision.verdict);
+        Ok(decision)
     }
 }

@@ -32,7 +32,7 @@ struct LoginFixture {
     revocation: Position,
 }
 
-async fn family(tenant: &Tenant, new: NewFamily) -> Result<Issued> {
+async fn create_family(tenant: &Tenant, new: NewFamily) -> Result<Issued> {
     Ok(tenant.create_family(new, CALL_TIMEOUT).await?)
 }
 
@@ -48,16 +48,17 @@ fn mallory() -> Suspendable {
 /// family, and a suspended user.
 async fn create_logins(tenant: &Tenant) -> Result<LoginFixture> {
     let create_in_region = async |region: &'static str| {
-        let calls = (0..FAMILIES_PER_REGION).map(|_| family(tenant, in_region("alice", region)));
+        let calls =
+            (0..FAMILIES_PER_REGION).map(|_| create_family(tenant, in_region("alice", region)));
         futures::future::join_all(calls).await.into_iter().collect::<Result<Vec<_>>>()
     };
     let european = create_in_region("eu").await?;
     let american = create_in_region("us").await?;
 
     tenant.create_session(NewSession::new("sid", "bob"), CALL_TIMEOUT).await?;
-    let bound = family(tenant, NewFamily::new("bob", CLIENT).session("sid")).await?;
-    let unbound = family(tenant, NewFamily::new("bob", CLIENT)).await?;
-    let suspended = family(tenant, NewFamily::new("mallory", CLIENT)).await?;
+    let bound = create_family(tenant, NewFamily::new("bob", CLIENT).session("sid")).await?;
+    let unbound = create_family(tenant, NewFamily::new("bob", CLIENT)).await?;
+    let suspended = create_family(tenant, NewFamily::new("mallory", CLIENT)).await?;
     tenant.suspend(mallory(), Some("fraud"), CALL_TIMEOUT).await?;
 
     let cut = Cut::of_whole_tenant().region("eu").reason("breach");
@@ -92,9 +93,9 @@ async fn expect_refused(tenant: &Tenant, issued: &Issued, cause: RevocationCause
 async fn wait_for_sweep(tenant: &Tenant, revocation: Position) -> Result<u64> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
-        let seen =
+        let status =
             tenant.revocation(revocation, Consistency::Linearizable, CALL_TIMEOUT).await?.value;
-        match seen.sweep {
+        match status.sweep {
             Some(sweep) if sweep.done_at.is_some() => return Ok(sweep.families),
             sweep => ensure!(Instant::now() < deadline, "the sweep does not end: {sweep:?}"),
         }
@@ -103,7 +104,7 @@ async fn wait_for_sweep(tenant: &Tenant, revocation: Position) -> Result<u64> {
 }
 
 /// Starts a cluster with the default tenant and [`KEPT_TENANT`].
-async fn world(flags: &[&str]) -> Result<TestWorld> {
+async fn start_world(flags: &[&str]) -> Result<TestWorld> {
     let world = TestWorld::new(flags).await?;
     let no_limit = SettingsChange::new().rotations_per_s(0);
     world.clients[0].admin().create_tenant(KEPT_TENANT, no_limit, CALL_TIMEOUT).await?;
@@ -123,10 +124,10 @@ async fn stop_and_restore(
 #[tokio::test]
 async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> {
     // Sweep one row per step, so that the sweeps are likely still running during the backup.
-    let mut world = world(&["--revocation-step-rows", "1"]).await?;
-    let cut = create_logins(&world.tenant()?).await?;
-    let kept = world.clients[0].tenant(KEPT_TENANT)?;
-    let kept_logins = create_logins(&kept).await?;
+    let mut world = start_world(&["--revocation-step-rows", "1"]).await?;
+    let default_logins = create_logins(&world.tenant()?).await?;
+    let kept_tenant = world.clients[0].tenant(KEPT_TENANT)?;
+    let kept_logins = create_logins(&kept_tenant).await?;
 
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("b");
@@ -151,7 +152,7 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
     expect_refused(&tenant, &logins.suspended, RevocationCause::Suspension).await?;
 
     // The sweep continues where the backup left it, and spares families that are created later.
-    let late = family(&tenant, in_region("alice", "eu")).await?;
+    let late = create_family(&tenant, in_region("alice", "eu")).await?;
     ensure!(wait_for_sweep(&tenant, logins.revocation).await? == FAMILIES_PER_REGION as u64);
     expect_active(&tenant, &late).await?;
     expect_refused(&tenant, &logins.european[1], RevocationCause::Predicate).await?;
@@ -168,7 +169,7 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
 
     // In the other tenant, the restore has revoked every login, whatever its earlier state.
     let tenant = node.client.tenant(TENANT)?;
-    let logins = &cut;
+    let logins = &default_logins;
     for issued in [&logins.european[0], &logins.american[0], &logins.bound, &logins.unbound] {
         match validate(&tenant, issued).await? {
             Validation::Refused(Refusal::Revoked(by)) => {
@@ -179,21 +180,21 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
     }
 
     let session = tenant.get_session("sid", Consistency::Linearizable, CALL_TIMEOUT).await;
-    let dead = session.as_ref().is_ok_and(|session| session.value.dead.is_some());
-    ensure!(dead, "the restored session has not ended: {session:?}");
+    let has_ended = session.as_ref().is_ok_and(|session| session.value.dead.is_some());
+    ensure!(has_ended, "the restored session has not ended: {session:?}");
     let bind = NewFamily::new("bob", CLIENT).session("sid");
-    let dead = tenant.create_family(bind, CALL_TIMEOUT).await.err();
-    ensure!(matches!(dead, Some(Error::Refused(Refusal::SessionDead { .. }))), "{dead:?}");
+    let error = tenant.create_family(bind, CALL_TIMEOUT).await.err();
+    ensure!(matches!(error, Some(Error::Refused(Refusal::SessionDead { .. }))), "{error:?}");
 
     // The suspension still applies. Lifting it permits new logins, but revives no old one.
-    let again = NewFamily::new("mallory", CLIENT);
-    let refused = tenant.create_family(again, CALL_TIMEOUT).await.err();
+    let suspended_login = NewFamily::new("mallory", CLIENT);
+    let refused = tenant.create_family(suspended_login, CALL_TIMEOUT).await.err();
     ensure!(matches!(refused, Some(Error::Refused(Refusal::Suspended { .. }))), "{refused:?}");
     tenant.resume(mallory(), CALL_TIMEOUT).await?;
-    let dead = validate(&tenant, &logins.suspended).await?;
-    ensure!(matches!(dead, Validation::Refused(Refusal::Revoked(_))), "{dead:?}");
+    let validation = validate(&tenant, &logins.suspended).await?;
+    ensure!(matches!(validation, Validation::Refused(Refusal::Revoked(_))), "{validation:?}");
     for subject in ["mallory", "alice"] {
-        expect_active(&tenant, &family(&tenant, in_region(subject, "eu")).await?).await?;
+        expect_active(&tenant, &create_family(&tenant, in_region(subject, "eu")).await?).await?;
     }
 
     wait_for_sweep(&tenant, logins.revocation).await?;
@@ -210,26 +211,26 @@ fn token_claims(subject: &str, position: Position) -> Claims<'_> {
 }
 
 #[tokio::test]
-async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Result<()> {
-    let mut world = world(&[]).await?;
+async fn watcher_and_view_reload_from_a_snapshot_after_a_restore() -> Result<()> {
+    let mut world = start_world(&[]).await?;
     let tenant = world.tenant()?;
-    let kept = world.clients[0].tenant(KEPT_TENANT)?;
+    let kept_tenant = world.clients[0].tenant(KEPT_TENANT)?;
     let view = tenant.view(ViewOptions::default())?;
-    let kept_view = kept.view(ViewOptions::default())?;
-    let probe_interval = Duration::from_millis(100);
-    let mut watcher = tenant.watch(Begin::Now, probe_interval, Duration::from_secs(1));
+    let kept_view = kept_tenant.view(ViewOptions::default())?;
+    let heartbeat_interval = Duration::from_millis(100);
+    let mut watcher = tenant.watch(Begin::Now, heartbeat_interval, Duration::from_secs(1));
 
-    let old = family(&tenant, NewFamily::new("alice", CLIENT)).await?;
-    let kept_old = family(&kept, NewFamily::new("alice", CLIENT)).await?;
-    let revoked = family(&kept, NewFamily::new("dora", CLIENT)).await?;
-    let before = kept.revoke_where(Cut::of_subject("dora"), CALL_TIMEOUT).await?;
-    view.fresh(old.position, CALL_TIMEOUT).await?;
-    kept_view.fresh(before, CALL_TIMEOUT).await?;
-    let claims = token_claims("alice", old.position);
+    let old_login = create_family(&tenant, NewFamily::new("alice", CLIENT)).await?;
+    let kept_login = create_family(&kept_tenant, NewFamily::new("alice", CLIENT)).await?;
+    let revoked = create_family(&kept_tenant, NewFamily::new("dora", CLIENT)).await?;
+    let cutoff_position = kept_tenant.revoke_where(Cut::of_subject("dora"), CALL_TIMEOUT).await?;
+    view.fresh(old_login.position, CALL_TIMEOUT).await?;
+    kept_view.fresh(cutoff_position, CALL_TIMEOUT).await?;
+    let claims = token_claims("alice", old_login.position);
     ensure!(view.check(&claims).allows());
 
     // Remember the watcher's cursor in the old cluster.
-    let place = loop {
+    let old_cursor = loop {
         if let Notice::Fresh { place, .. } = timeout(CALL_TIMEOUT, watcher.next()).await? {
             break place;
         }
@@ -248,7 +249,7 @@ async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Resul
 
     // The watcher's cursor is invalid in the new cluster, so the node sends a snapshot.
     let deadline = Instant::now() + STARTUP_TIMEOUT;
-    let (entries, new_place) = loop {
+    let (entries, new_cursor) = loop {
         ensure!(Instant::now() < deadline, "no snapshot: {:?}", watcher.why_left());
         if let Notice::Snapshot { entries, place } =
             timeout(STARTUP_TIMEOUT, watcher.next()).await?
@@ -257,34 +258,34 @@ async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Resul
         }
     };
     ensure!(
-        new_place.cluster != place.cluster && new_place.position > place.position,
-        "{new_place:?}"
+        new_cursor.cluster != old_cursor.cluster && new_cursor.position > old_cursor.position,
+        "{new_cursor:?}"
     );
 
-    let cuts_all = entries.iter().flat_map(|entry| &entry.changes).any(|change| {
+    let has_tenant_cutoff = entries.iter().flat_map(|entry| &entry.changes).any(|change| {
         use jeton_client::Change::Cutoff;
         matches!(change, Cutoff { subject: None, client: None, device: None, session: None, .. })
     });
-    ensure!(cuts_all, "the snapshot lacks the restore's cutoff: {entries:?}");
+    ensure!(has_tenant_cutoff, "the snapshot lacks the restore's cutoff: {entries:?}");
 
     // The view, which has been stale since the old cluster stopped, reloads as well.
     let restored = node.client.tenant(TENANT)?;
-    let new = family(&restored, NewFamily::new("alice", CLIENT)).await?;
-    view.fresh(new.position, STARTUP_TIMEOUT).await?;
-    for dead in [claims, Claims { family: Some(old.family), ..claims }] {
-        let verdict = view.check(&dead);
-        ensure!(matches!(verdict, Verdict::Denied(_)), "{dead:?} is {verdict:?}");
+    let new_login = create_family(&restored, NewFamily::new("alice", CLIENT)).await?;
+    view.fresh(new_login.position, STARTUP_TIMEOUT).await?;
+    for old_claims in [claims, Claims { family: Some(old_login.family), ..claims }] {
+        let verdict = view.check(&old_claims);
+        ensure!(matches!(verdict, Verdict::Denied(_)), "{old_claims:?} is {verdict:?}");
     }
-    let verdict = view.check(&token_claims("alice", new.position));
+    let verdict = view.check(&token_claims("alice", new_login.position));
     ensure!(verdict.allows(), "{verdict:?}");
 
     // In the kept tenant, earlier revocations still apply, and other logins stay active.
     let restored = node.client.tenant(KEPT_TENANT)?;
-    let new = family(&restored, NewFamily::new("erin", CLIENT)).await?;
-    kept_view.fresh(new.position, STARTUP_TIMEOUT).await?;
+    let new_login = create_family(&restored, NewFamily::new("erin", CLIENT)).await?;
+    kept_view.fresh(new_login.position, STARTUP_TIMEOUT).await?;
     let verdict = kept_view.check(&token_claims("dora", revoked.position));
     ensure!(matches!(verdict, Verdict::Denied(_)), "{verdict:?}");
-    ensure!(kept_view.check(&token_claims("alice", kept_old.position)).allows());
+    ensure!(kept_view.check(&token_claims("alice", kept_login.position)).allows());
     node.process.stop(CALL_TIMEOUT).await?;
     Ok(())
 }

@@ -33,7 +33,7 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
     };
 
     let started = Instant::now();
-    let cut =
+    let cutoff_position =
         tenant.revoke_where(Cut::of_subject("mallory").reason("stolen"), CALL_TIMEOUT).await?;
     let revocation_time = started.elapsed();
     let commands = world.applied_commands(leader).await? - before;
@@ -59,7 +59,7 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
         for response in join_all(checks).await {
             match response? {
                 Validation::Refused(Refusal::Revoked(by)) => {
-                    assert_eq!((by.cause, by.position), (RevocationCause::Cutoff, cut));
+                    assert_eq!((by.cause, by.position), (RevocationCause::Cutoff, cutoff_position));
                 }
                 other => bail!("node {node} returned {other:?} for a revoked family"),
             }
@@ -86,7 +86,7 @@ async fn no_rotation_or_creation_escapes_a_concurrent_cutoff() -> Result<()> {
     for round in 0..10 {
         let subject = format!("user-{round}");
         let families = world.create_families(&subject, 60).await?;
-        let login = families.iter().map(|family| family.position).max().expect("sixty families");
+        let origin = families.iter().map(|family| family.position).max().expect("sixty families");
 
         // Race the cutoff against rotations, and against creations whose origin is before it.
         let rotations = families.iter().enumerate().map(|(n, family)| {
@@ -94,24 +94,25 @@ async fn no_rotation_or_creation_escapes_a_concurrent_cutoff() -> Result<()> {
             async move { tenant.rotate(&family.token, rotate_context(), CALL_TIMEOUT).await }
         });
         let creations = (0..60).map(|n| {
-            let new = NewFamily::new(subject.as_str(), CLIENT).authenticated_at(login);
+            let new = NewFamily::new(subject.as_str(), CLIENT).authenticated_at(origin);
             let tenant = tenants[n % 3].clone();
             async move { tenant.create_family(new, CALL_TIMEOUT).await }
         });
-        let cut = tenants[round % 3].revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT);
-        let (rotations, creations, cut) =
-            tokio::join!(join_all(rotations), join_all(creations), cut);
-        let cut = cut?;
+        let revocation =
+            tenants[round % 3].revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT);
+        let (rotations, creations, revocation_result) =
+            tokio::join!(join_all(rotations), join_all(creations), revocation);
+        let cutoff_position = revocation_result?;
 
         // Each call either was refused, or preceded the cutoff, which then revoked its token.
         let mut issued_tokens = Vec::new();
         for rotation in rotations {
             match rotation? {
                 Rotation::Rotated(issued) => {
-                    assert!(issued.position < cut, "rotated after the cutoff");
+                    assert!(issued.position < cutoff_position, "rotated after the cutoff");
                     issued_tokens.push(issued.token);
                 }
-                Rotation::Refused(Refusal::Revoked(by)) => assert_eq!(by.position, cut),
+                Rotation::Refused(Refusal::Revoked(by)) => assert_eq!(by.position, cutoff_position),
                 other => bail!("a family of a revoked subject returned {other:?}"),
             }
         }
@@ -119,11 +120,11 @@ async fn no_rotation_or_creation_escapes_a_concurrent_cutoff() -> Result<()> {
         for creation in creations {
             match creation {
                 Ok(issued) => {
-                    assert!(issued.position < cut, "created after the cutoff");
+                    assert!(issued.position < cutoff_position, "created after the cutoff");
                     issued_tokens.push(issued.token);
                 }
                 Err(error) => match error.refusal() {
-                    Some(Refusal::Revoked(by)) => assert_eq!(by.position, cut),
+                    Some(Refusal::Revoked(by)) => assert_eq!(by.position, cutoff_position),
                     _ => return Err(error.into()),
                 },
             }
@@ -146,13 +147,13 @@ async fn strict_tenant_rejects_conflicting_criteria_and_timestamps_in_seconds() 
     let tenant = world.tenant_on(0)?;
     let seconds = UnixMs(1_800_000_000);
     let ann = || Cut::of_subject("ann");
-    let twice = ann().attribute("role", "admin").attribute("role", "owner");
+    let conflicting = ann().attribute("role", "admin").attribute("role", "owner");
 
     // Only the strict tenant reports these mistakes. The ordinary tenant accepts them.
-    for cut in [ann().subject("bob"), twice, ann().created_before(seconds)] {
-        let strict = tenant.strict().revoke_where(cut.clone(), CALL_TIMEOUT).await;
-        assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{cut:?}: {strict:?}");
-        tenant.revoke_where(cut, CALL_TIMEOUT).await?;
+    for criteria in [ann().subject("bob"), conflicting, ann().created_before(seconds)] {
+        let strict = tenant.strict().revoke_where(criteria.clone(), CALL_TIMEOUT).await;
+        assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{criteria:?}: {strict:?}");
+        tenant.revoke_where(criteria, CALL_TIMEOUT).await?;
     }
 
     // Repeating a criterion with the same value is not a conflict.

@@ -22,7 +22,7 @@ const OAUTH_CLIENTS: &str = "[{ id = \"web\", tenant = \"acme\", revoke = \"own\
     \"c96d2e36ea6e85281f3a009aca5fb1de0efeda42381c9068f4dbc9528e0541d7\" }]";
 
 /// Sends a token to an OAuth endpoint, and returns the raw HTTP response.
-async fn oauth(world: &TestWorld, path: &str, token: &str) -> Result<String> {
+async fn post_token(world: &TestWorld, path: &str, token: &str) -> Result<String> {
     let body = format!("token={token}&client_id=web&client_secret={OAUTH_SECRET}");
     let request = format!(
         "POST /oauth2/{path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\nContent-Type: \
@@ -42,7 +42,7 @@ async fn oauth(world: &TestWorld, path: &str, token: &str) -> Result<String> {
 const SECRET_OFFSET: usize = 1 + 2 + 4 + 16 + 8;
 
 /// Returns a search pattern for each form in which a token could leak.
-fn needles(token: &RefreshToken) -> Vec<Vec<u8>> {
+fn leak_patterns(token: &RefreshToken) -> Vec<Vec<u8>> {
     let exposed = token.expose();
     let text = exposed.expose().as_bytes();
     // Skip the prefix `jrt_`.
@@ -73,12 +73,12 @@ fn decode_base64url(text: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn files(dir: &Path) -> Result<Vec<PathBuf>> {
+fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            found.extend(files(&path)?);
+            found.extend(list_files(&path)?);
         } else {
             found.push(path);
         }
@@ -109,19 +109,21 @@ impl PatternSet {
 
 /// The texts that must not leak: opaque tokens, authorization codes, and the plaintext of sealed
 /// values.
-const OPAQUE: [&str; 2] = ["dump-opaque-refresh-7f2a91c4d5", "dump-opaque-successor-0b8e6d3f"];
+const OPAQUE_TOKENS: [&str; 2] =
+    ["dump-opaque-refresh-7f2a91c4d5", "dump-opaque-successor-0b8e6d3f"];
 const CODES: [&str; 2] = ["dump-code-used-5d0c7e2f9a8b", "dump-code-unused-1e6f4c3d8b"];
-const SEALED: [&str; 2] = ["dump-sealed-of-the-used-code", "dump-sealed-of-the-other-code"];
+const SEALED_PLAINTEXTS: [&str; 2] =
+    ["dump-sealed-of-the-used-code", "dump-sealed-of-the-other-code"];
 
 /// Stores the opaque tokens, codes and sealed values in the cluster, and uses some of them.
 async fn store_secrets(world: &TestWorld, tenant: &Tenant) -> Result<()> {
-    let [first, second] = OPAQUE.map(|text| OpaqueToken::new(text).expect("long enough"));
+    let [first, second] = OPAQUE_TOKENS.map(|text| OpaqueToken::new(text).expect("long enough"));
     tenant.create_opaque_family(NewFamily::new("alice", CLIENT), &first, CALL_TIMEOUT).await?;
     tenant.rotate_opaque(&first, &second, rotate_context(), CALL_TIMEOUT).await?;
-    oauth(world, "introspect", OPAQUE[1]).await?;
+    post_token(world, "introspect", OPAQUE_TOKENS[1]).await?;
 
     let kind = RecordKind::new("code")?;
-    for (code, value) in CODES.into_iter().zip(SEALED) {
+    for (code, value) in CODES.into_iter().zip(SEALED_PLAINTEXTS) {
         let key = digest(code);
         let sealed = tenant.seal_value(&kind, key, value, &[RecordSecret::new(code)])?;
         let new = NewRecord::new("code", key).create_only().lifetime(CALL_TIMEOUT).value(sealed);
@@ -132,7 +134,7 @@ async fn store_secrets(world: &TestWorld, tenant: &Tenant) -> Result<()> {
     let Consumed::First { record, .. } = consumed else { anyhow::bail!("the code was refused") };
     let secret = RecordSecret::new(CODES[0]);
     let opened = tenant.open_value(&kind, digest(CODES[0]), &record.value, &secret)?;
-    ensure!(opened[..] == *SEALED[0].as_bytes(), "the decrypted value differs");
+    ensure!(opened[..] == *SEALED_PLAINTEXTS[0].as_bytes(), "the decrypted value differs");
     Ok(())
 }
 
@@ -165,7 +167,7 @@ async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
     // The OAuth endpoints receive complete tokens and the client secret.
     for (path, token) in [("introspect", &tokens[1]), ("revoke", &tokens[20])] {
         let exposed = token.expose();
-        let response = oauth(&world, path, exposed.expose()).await?;
+        let response = post_token(&world, path, exposed.expose()).await?;
         ensure!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
         ensure!(!response.contains("jrt_"), "{path} repeats the token");
     }
@@ -179,14 +181,15 @@ async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
     let dir = world.cluster.dir().to_owned();
     world.cluster.stop_all(CALL_TIMEOUT).await?;
 
-    let files = files(&dir)?;
+    let files = list_files(&dir)?;
     let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
     ensure!(names.iter().any(|name| name.contains("base")), "no base file among {names:?}");
 
     let secret = OAUTH_SECRET.as_bytes().to_vec();
-    let texts = [OPAQUE, CODES, SEALED].concat();
+    let texts = [OPAQUE_TOKENS, CODES, SEALED_PLAINTEXTS].concat();
     let texts = texts.iter().map(|text| text.as_bytes().to_vec());
-    let tokens = PatternSet::new(tokens.iter().flat_map(needles).chain([secret]).chain(texts));
+    let secrets =
+        PatternSet::new(tokens.iter().flat_map(leak_patterns).chain([secret]).chain(texts));
 
     // Positive control: the search must find the subject, which the files do contain.
     let subject = PatternSet::new([b"alice".to_vec()].into_iter());
@@ -198,7 +201,7 @@ async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
         // Skip the zeros at the end of a preallocated file.
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         searched += end;
-        ensure!(!tokens.is_match(&bytes[..end]), "a token is in {}", path.display());
+        ensure!(!secrets.is_match(&bytes[..end]), "a token is in {}", path.display());
         found_subject |= subject.is_match(&bytes[..end]);
     }
 

@@ -43,8 +43,8 @@ async fn no_call_on_a_session_succeeds_after_it_has_ended() -> Result<()> {
         let new = NewSession::new(session.as_str(), subject.as_str());
         tenants[round % 3].create_session(new, CALL_TIMEOUT).await?;
         let families = create_bound_families(&tenants, &session, &subject).await?;
-        let offline = NewFamily::new(subject.as_str(), CLIENT);
-        let offline = tenants[0].create_family(offline, CALL_TIMEOUT).await?;
+        let unbound = NewFamily::new(subject.as_str(), CLIENT);
+        let unbound = tenants[0].create_family(unbound, CALL_TIMEOUT).await?;
 
         // End the session while all nodes rotate its families, bind new ones to it, and touch it.
         let rotations = families.iter().enumerate().map(|(n, family)| {
@@ -111,7 +111,7 @@ async fn no_call_on_a_session_succeeds_after_it_has_ended() -> Result<()> {
         // The response lists the clients to notify, and unbound families stay active.
         let clients: Vec<_> = ended.clients.iter().map(|client| client.as_str()).collect();
         assert!(clients.contains(&CLIENT) && ended.next.is_none(), "{clients:?}");
-        let rotated = tenants[1].rotate(&offline.token, rotate_context(), CALL_TIMEOUT).await?;
+        let rotated = tenants[1].rotate(&unbound.token, rotate_context(), CALL_TIMEOUT).await?;
         assert!(
             matches!(rotated, Rotation::Rotated(_)),
             "an unbound family ended with the session: {rotated:?}"

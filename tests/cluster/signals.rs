@@ -91,15 +91,15 @@ async fn poll(
     expected_count: watch::Receiver<usize>,
 ) -> Result<ReceivedEvents> {
     let mut received = ReceivedEvents::default();
-    let mut acked = Vec::<String>::new();
-    let mut confirmed: Vec<String> = Vec::new();
+    let mut pending_acks = Vec::<String>::new();
+    let mut confirmed_acks: Vec<String> = Vec::new();
     for round in 0_usize.. {
-        let body = json!({ "ack": acked, "maxEvents": 7 });
+        let body = json!({ "ack": pending_acks, "maxEvents": 7 });
         let Ok(response) = post(&nodes[round % nodes.len()], &path, &body).await else {
             sleep(RETRY_DELAY).await;
             continue;
         };
-        confirmed.append(&mut acked);
+        confirmed_acks.append(&mut pending_acks);
 
         if round % 3 == 1 {
             continue;
@@ -110,14 +110,14 @@ async fn poll(
         for (name, token) in sets {
             let jti = received.record(token.as_str().context("a token is text")?)?;
             ensure!(jti == *name, "event {jti} is listed as {name}");
-            ensure!(!confirmed.contains(&jti), "{jti} was resent after its acknowledgement");
+            ensure!(!confirmed_acks.contains(&jti), "{jti} was resent after its acknowledgement");
             event_ids.push(jti);
         }
 
         if round % 3 == 2 {
             event_ids.truncate(event_ids.len().div_ceil(2));
         }
-        acked = event_ids;
+        pending_acks = event_ids;
         if received.order.len() >= *expected_count.borrow() && sets.is_empty() {
             return Ok(received);
         }
@@ -177,11 +177,14 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
     let path = url.split_once(&*nodes[0]).context("the URL names another host")?.1.to_owned();
 
     let mut push_receivers = Vec::new();
-    for logs_out in [false, true] {
+    for is_logout_stream in [false, true] {
         let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await?;
         let url = format!("http://{}/events", listener.local_addr()?);
-        let (id, delivery) =
-            if logs_out { (CLIENT, Delivery::Logout(url)) } else { ("siem", Delivery::Push(url)) };
+        let (id, delivery) = if is_logout_stream {
+            (CLIENT, Delivery::Logout(url))
+        } else {
+            ("siem", Delivery::Push(url))
+        };
         admin.set_stream(&Stream::new(TENANT, id, delivery), "", CALL_TIMEOUT).await?;
         let received = Arc::new(Mutex::new(ReceivedEvents::default()));
         push_receivers.push((
@@ -193,8 +196,8 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
 
     let (stop, stopped) = watch::channel(false);
     let (expected_count, count_receiver) = watch::channel(usize::MAX);
-    let polling = tokio::spawn(poll(nodes, path, count_receiver));
-    let ending = tokio::spawn(sign_out(tenant, stopped));
+    let poll_task = tokio::spawn(poll(nodes, path, count_receiver));
+    let logout_task = tokio::spawn(sign_out(tenant, stopped));
 
     // Kill the leader three times while sessions end.
     for _ in 0..3 {
@@ -206,11 +209,11 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
     }
 
     stop.send_replace(true);
-    let ended = timeout(CALL_TIMEOUT, ending).await???;
+    let ended = timeout(CALL_TIMEOUT, logout_task).await???;
     ensure!(ended.len() > 20, "only {} logouts", ended.len());
     expected_count.send_replace(ended.len());
 
-    let polled = timeout(STARTUP_TIMEOUT, polling).await???;
+    let polled = timeout(STARTUP_TIMEOUT, poll_task).await???;
     ensure!(polled.session_ids() == ended, "polled {:?} of {ended:?}", polled.session_ids());
     println!("{} logouts; polled, {} duplicates", ended.len(), polled.duplicates);
 

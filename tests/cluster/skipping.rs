@@ -21,13 +21,13 @@ use crate::world::{
     CALL_TIMEOUT, STARTUP_TIMEOUT, TENANT, TestWorld, binary, wait_for_latest_level,
 };
 
-const MEMORY_BYTES: u64 = 500_000_000;
+const MEMORY_LIMIT_BYTES: u64 = 500_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The command id in the manual's examples, which the test replaces with the real id.
 const EXAMPLE_COMMAND_ID: &str = "4711-3-2-1-9f2c41d0";
 
 /// Returns the manual's shell block that starts with `prefix`.
-fn block(prefix: &str) -> Result<String> {
+fn manual_shell_block(prefix: &str) -> Result<String> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/skip-a-command.md");
     let page = std::fs::read_to_string(page)?;
     let mut blocks = page.split("\n```sh\n").skip(1);
@@ -37,7 +37,7 @@ fn block(prefix: &str) -> Result<String> {
 
 /// Writes a script that runs `binary` under a memory limit, and returns its path.
 fn write_capped_launcher(binary: &Path, script: PathBuf) -> Result<PathBuf> {
-    let run = format!("exec prlimit --data={MEMORY_BYTES} --core=0 {}", binary.display());
+    let run = format!("exec prlimit --data={MEMORY_LIMIT_BYTES} --core=0 {}", binary.display());
     std::fs::write(&script, format!("#!/bin/sh\n{run} \"$@\"\n"))?;
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
     Ok(script)
@@ -56,7 +56,7 @@ async fn wait_for_majority_crash(cluster: &mut Cluster) -> Result<()> {
     cluster.kill_together(&running).await.map(drop)
 }
 
-async fn redis(cluster: &Cluster, node: usize) -> Result<RedisConnection> {
+async fn connect_redis(cluster: &Cluster, node: usize) -> Result<RedisConnection> {
     let config = cluster.config(vec![cluster.endpoints()[node].clone()]);
     Ok(RedisConnection::log_in(&config, &TenantId::new(TENANT)?).await?)
 }
@@ -68,8 +68,8 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     let home = tempfile::tempdir()?;
     let dir = home.path();
     shell(dir, "command -v prlimit").await.context("this test needs prlimit of util-linux")?;
-    let old = write_capped_launcher(&released, dir.join("old"))?;
-    let new = write_capped_launcher(&binary()?, dir.join("new"))?;
+    let old_launcher = write_capped_launcher(&released, dir.join("old"))?;
+    let new_launcher = write_capped_launcher(&binary()?, dir.join("new"))?;
 
     let settings = dir.join("jeton.toml");
     let key = dir.join("disk.key");
@@ -78,23 +78,24 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     let text = format!("state_memory_bytes = 50000000\nencryption_keys = [\"{keys}\"]\n");
     std::fs::write(&settings, text)?;
     let flags = vec!["--config".into(), settings.clone().into()];
-    let mut world = TestWorld::start(ClusterSpec { flags, ..ClusterSpec::small(old, 3) }).await?;
+    let mut world =
+        TestWorld::start(ClusterSpec { flags, ..ClusterSpec::small(old_launcher, 3) }).await?;
 
     let active = world.create_families("alice", 1).await?.remove(0);
     let revoked = world.create_families("mallory", 1).await?.remove(0);
     world.tenant()?.revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT).await?;
 
-    let mut app = redis(&world.cluster, world.cluster.leader(CALL_TIMEOUT).await?).await?;
+    let mut app = connect_redis(&world.cluster, world.cluster.leader(CALL_TIMEOUT).await?).await?;
     let args = |args: &[&str]| args.iter().map(ToString::to_string).collect::<Vec<_>>();
     // Retry, because the cluster may not yet be at the level that supports Redis keys.
     let set = [args(&["SET", "template", &"x".repeat(250_000)])];
-    let stored = async {
+    let store_template = async {
         while matches!(app.ask(&set).await?[..], [RedisAnswer::Error(_)]) {
             sleep(POLL_INTERVAL).await;
         }
         anyhow::Ok(())
     };
-    timeout(CALL_TIMEOUT, stored).await??;
+    timeout(CALL_TIMEOUT, store_template).await??;
 
     // 9,000 copies of 250 KB far exceed the memory limit.
     let mut transaction = vec![args(&["MULTI"])];
@@ -107,7 +108,7 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     wait_for_majority_crash(cluster).await?;
 
     // The current build crashes on the committed entry, too, but logs the command's id.
-    (0..3).try_for_each(|node| cluster.upgrade(node, &new))?;
+    (0..3).try_for_each(|node| cluster.upgrade(node, &new_launcher))?;
     wait_for_majority_crash(cluster).await?;
 
     // A node may crash before its watchdog thread logs the command. It then logs the command at its
@@ -116,8 +117,10 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     wait_for_majority_crash(cluster).await?;
 
     // Find the id as the manual does, with a stub for `journalctl` that prints the nodes' logs.
-    let logs = format!("journalctl() {{ cat {}/node-*/log; }}\n", cluster.dir().display());
-    let lines = shell(dir, &format!("{logs}{}", block("journalctl")?)).await?;
+    let journalctl_stub =
+        format!("journalctl() {{ cat {}/node-*/log; }}\n", cluster.dir().display());
+    let lines =
+        shell(dir, &format!("{journalctl_stub}{}", manual_shell_block("journalctl")?)).await?;
     println!("{lines}");
     let line = lines.lines().last().unwrap_or_default();
     let id = line.split_whitespace().find_map(|word| word.strip_prefix("command="));
@@ -129,7 +132,7 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
 
     // Run the manual's commands once, because all nodes share one settings file. `systemctl` is a
     // stub, because the test restarts the nodes itself.
-    let skip = block("sed")?.replace(EXAMPLE_COMMAND_ID, id);
+    let skip = manual_shell_block("sed")?.replace(EXAMPLE_COMMAND_ID, id);
     let skip = skip.replace("/etc/jeton.toml", &settings.display().to_string());
     shell(dir, &format!("systemctl() {{ :; }}\n{skip}")).await?;
     (0..3).try_for_each(|node| cluster.restart(node))?;
@@ -137,14 +140,15 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     wait_for_latest_level(cluster).await?;
 
     let endpoints = format!("export JETON_ENDPOINTS={}\n", cluster.endpoints().join(","));
-    let check = endpoints + &block("jeton cluster check")?;
+    let check = endpoints + &manual_shell_block("jeton cluster check")?;
     let deadline = Instant::now() + CALL_TIMEOUT;
     while let Err(error) = shell(dir, &check).await {
         ensure!(Instant::now() < deadline, "{error:#}");
         sleep(POLL_INTERVAL).await;
     }
 
-    let lines = shell(dir, &format!("{logs}journalctl | grep 'skips a command'")).await?;
+    let lines =
+        shell(dir, &format!("{journalctl_stub}journalctl | grep 'skips a command'")).await?;
     ensure!(lines.contains(id) && lines.contains("repeat that"), "{lines}");
 
     // After a kill, the nodes apply the entry again. They must still skip the command, although the
@@ -153,7 +157,7 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     shell(dir, "sed -i '/^skip_commands/d' jeton.toml").await?;
 
     let index = id.split('-').next().unwrap_or_default();
-    let inspect = block("jeton inspect")?.replace("4711", index);
+    let inspect = manual_shell_block("jeton inspect")?.replace("4711", index);
     let inspect = inspect.replace("/var/lib/jeton", &cluster.data_dir(0).display().to_string());
     let listed = shell(dir, &format!("{inspect} --encryption-keys {keys}")).await?;
     ensure!(
@@ -172,24 +176,25 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
             ensure!(matches!(read, Validation::Active(_)) == is_active, "node {node}: {read:?}");
         }
         let exists = [args(&["EXISTS", "template"]), args(&["EXISTS", "0", "8999"])];
-        let found = redis(&world.cluster, node).await?.ask(&exists).await?;
+        let found = connect_redis(&world.cluster, node).await?.ask(&exists).await?;
         ensure!(found == [RedisAnswer::Int(1), RedisAnswer::Int(0)], "{found:?}");
     }
 
     // Wait until all nodes report the same digest for a position after a new write.
-    let after = world.create_families("bob", 1).await?[0].position;
+    let write_position = world.create_families("bob", 1).await?[0].position;
     let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
-        let mut newest = Vec::new();
+        let mut digests = Vec::new();
         for node in 0..3 {
             let status = world.cluster.status(node).await.ok();
-            newest.extend(status.and_then(|status| status.digests.into_iter().max()));
+            digests.extend(status.and_then(|status| status.digests.into_iter().max()));
         }
-        if newest.len() == 3 && newest.iter().all(|digest| digest.0 > after && *digest == newest[0])
+        if digests.len() == 3
+            && digests.iter().all(|digest| digest.0 > write_position && *digest == digests[0])
         {
             return world.cluster.stop_all(CALL_TIMEOUT).await;
         }
-        ensure!(Instant::now() < deadline, "the digests differ: {newest:?}");
+        ensure!(Instant::now() < deadline, "the digests differ: {digests:?}");
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -37,7 +37,11 @@ impl ResponseCounter {
 
 type Callers = Vec<JoinHandle<Result<Rotation, jeton_client::Error>>>;
 
-fn stampede(tenants: &[Tenant], token: &RefreshToken, responses: &Arc<ResponseCounter>) -> Callers {
+fn spawn_stampede(
+    tenants: &[Tenant],
+    token: &RefreshToken,
+    responses: &Arc<ResponseCounter>,
+) -> Callers {
     (0..CALLERS)
         .map(|n| {
             let tenant = tenants[n % tenants.len()].clone();
@@ -55,7 +59,7 @@ fn stampede(tenants: &[Tenant], token: &RefreshToken, responses: &Arc<ResponseCo
 
 /// Waits for all callers. Returns how many of them rotated, the set of distinct successor tokens as
 /// text, and the last caller's successor.
-async fn outcome(callers: Callers) -> Result<(usize, BTreeSet<String>, RefreshToken)> {
+async fn join_callers(callers: Callers) -> Result<(usize, BTreeSet<String>, RefreshToken)> {
     let mut rotated = 0;
     let mut successors = BTreeSet::new();
     let mut token = None;
@@ -84,8 +88,8 @@ async fn stampede_causes_one_rotation_and_at_most_five_commands() -> Result<()> 
 
     let before = world.applied_commands(leader).await?;
     let responses = Arc::new(ResponseCounter::default());
-    let callers = stampede(&tenants, &family.token, &responses);
-    let (rotated, successors, _) = outcome(callers).await?;
+    let callers = spawn_stampede(&tenants, &family.token, &responses);
+    let (rotated, successors, _) = join_callers(callers).await?;
     let commands = world.applied_commands(leader).await? - before;
 
     assert_eq!(rotated, 1, "exactly one rotation");
@@ -108,10 +112,10 @@ async fn stampede_yields_one_successor_when_the_leader_is_killed() -> Result<()>
             .collect::<Result<_, _>>()?;
 
         let responses = Arc::new(ResponseCounter::default());
-        let callers = stampede(&tenants, &token, &responses);
+        let callers = spawn_stampede(&tenants, &token, &responses);
         responses.wait_for(killed_after).await;
         world.cluster.kill(leader).await?;
-        let (rotated, successors, successor) = outcome(callers).await?;
+        let (rotated, successors, successor) = join_callers(callers).await?;
 
         assert_eq!(rotated, 1, "exactly one rotation, killed after {killed_after} responses");
         assert_eq!(successors.len(), 1, "one successor, killed after {killed_after} responses");

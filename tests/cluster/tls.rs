@@ -25,7 +25,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the code blocks of the manual's section "Three nodes with TLS", in order.
-fn blocks() -> Result<Vec<String>> {
+fn manual_code_blocks() -> Result<Vec<String>> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/tls.md");
     let page = std::fs::read_to_string(page)?;
     let section = page.split("\n## ").find(|section| section.starts_with("Three nodes with TLS"));
@@ -50,7 +50,7 @@ pub async fn shell(dir: &Path, lines: &str) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
-    let blocks = blocks()?;
+    let blocks = manual_code_blocks()?;
     let [certificates, settings, operator, caller] = &blocks[..] else {
         bail!("the section has {} blocks", blocks.len());
     };
@@ -109,7 +109,7 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
 
     let key = std::fs::read_to_string(dir.path().join("web.key"))?;
     // Refuse a caller without credentials, with an unknown key, without TLS, or without the role.
-    for (caller, message) in [
+    for (env_setup, message) in [
         ("unset JETON_TLS_CERT JETON_TLS_KEY", "has access control"),
         (
             "unset JETON_TLS_CERT JETON_TLS_KEY; export JETON_API_KEY=jkey_other",
@@ -118,18 +118,18 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         ("unset JETON_TLS_CERT JETON_TLS_KEY JETON_TLS_CA", "speaks TLS only"),
         ("true", "that needs the role auth-server"),
     ] {
-        let lines = format!("{exports}{caller}\njeton token count --tenant acme --client web");
-        let refused = shell(dir.path(), &localize(&lines)).await.expect_err(caller);
-        assert!(format!("{refused:#}").contains(message), "{caller}: {refused:#}");
+        let lines = format!("{exports}{env_setup}\njeton token count --tenant acme --client web");
+        let refused = shell(dir.path(), &localize(&lines)).await.expect_err(env_setup);
+        assert!(format!("{refused:#}").contains(message), "{env_setup}: {refused:#}");
     }
 
     // No secret may appear in the metrics, the logs or the nodes' command lines.
-    let metrics = "curl -sS --cacert $JETON_TLS_CA --cert $JETON_TLS_CERT --key $JETON_TLS_KEY \
+    let scrape = "curl -sS --cacert $JETON_TLS_CA --cert $JETON_TLS_CERT --key $JETON_TLS_KEY \
                    https://10.0.0.1:7401/metrics";
-    let metrics = shell(dir.path(), &localize(&format!("{exports}{metrics}"))).await?;
+    let metrics = shell(dir.path(), &localize(&format!("{exports}{scrape}"))).await?;
     assert!(metrics.contains("jeton_ready 1"), "{metrics}");
 
-    for (node, home) in nodes.iter_mut().zip(1..) {
+    for (node, number) in nodes.iter_mut().zip(1..) {
         let arguments =
             node.pid().map(|pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")));
         let arguments = arguments.context("the node has exited")??;
@@ -137,11 +137,11 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         let log = std::fs::read_to_string(node.log())?;
         assert!(log.contains("TRACE"), "trace logging was not enabled");
 
-        let pem = std::fs::read_to_string(dir.path().join(format!("node{home}/key.pem")))?;
-        let private = pem.lines().nth(1).context("a private key")?;
-        for secret in [key.trim(), &token, private] {
+        let pem = std::fs::read_to_string(dir.path().join(format!("node{number}/key.pem")))?;
+        let private_key_line = pem.lines().nth(1).context("a private key")?;
+        for secret in [key.trim(), &token, private_key_line] {
             for (location, text) in [("log", &log), ("metrics", &metrics), ("ps", &arguments)] {
-                assert!(!text.contains(secret), "a secret is in {location} of node {home}");
+                assert!(!text.contains(secret), "a secret is in {location} of node {number}");
             }
         }
     }
@@ -215,7 +215,7 @@ impl TlsFiles {
         self.write("cert.pem", &issued.certificate)
     }
 
-    fn settings(&self, mode: &str, extra: &str) -> Result<()> {
+    fn write_settings(&self, mode: &str, extra: &str) -> Result<()> {
         let file = |name: &str| self.0.join(name).display().to_string();
         let certificate = file("cert.pem");
         let key = file("key.pem");
@@ -259,10 +259,10 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
     let plaintext_load = Load::start(Config::new(endpoints.clone()), 4).await?;
 
     // Step 1: accept TLS as well as plaintext, and move the callers to TLS.
-    let (first, _) = Authority::new("first", DAY)?;
-    files.write("ca.pem", first.certificate())?;
-    files.issue_certificate(&first)?;
-    files.settings("prefer", "")?;
+    let (old_ca, _) = Authority::new("first", DAY)?;
+    files.write("ca.pem", old_ca.certificate())?;
+    files.issue_certificate(&old_ca)?;
+    files.write_settings("prefer", "")?;
     restart_all(&mut world).await?;
     let deadline = Instant::now() + CALL_TIMEOUT;
     while world.cluster.status(0).await?.members.iter().any(|member| member.name.is_none()) {
@@ -280,7 +280,7 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
 
     // Step 2: require TLS.
     world.cluster.set_client_configurator(with_tls.clone());
-    files.settings("require", "")?;
+    files.write_settings("require", "")?;
     restart_all(&mut world).await?;
 
     // Step 3: give the callers an API key, and then enable access control.
@@ -294,25 +294,25 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
     load.finish().await?;
 
     world.cluster.set_client_configurator(with_api_key.clone());
-    files.settings("require", "access_control = true\n")?;
+    files.write_settings("require", "access_control = true\n")?;
     restart_all(&mut world).await?;
 
     // Step 4: renew the certificate. Then rotate the CA: trust both CAs, switch to a certificate
     // from the new CA, and stop trusting the old one.
-    let (second, _) = Authority::new("second", DAY)?;
-    let both = format!("{}{}", first.certificate(), second.certificate());
-    files.issue_certificate(&first)?;
+    let (new_ca, _) = Authority::new("second", DAY)?;
+    let both = format!("{}{}", old_ca.certificate(), new_ca.certificate());
+    files.issue_certificate(&old_ca)?;
     reload_all(&mut world)?;
 
     files.write("ca.pem", &both)?;
     reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
 
-    files.issue_certificate(&second)?;
+    files.issue_certificate(&new_ca)?;
     reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
 
-    files.write("ca.pem", second.certificate())?;
+    files.write("ca.pem", new_ca.certificate())?;
     reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
 

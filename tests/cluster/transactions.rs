@@ -29,7 +29,7 @@ async fn put_code(tenant: &Tenant, code: &str) -> Result<()> {
 }
 
 /// Returns a record's value and version, or `None` if the record doesn't exist.
-async fn value(tenant: &Tenant, kind: &str, key: &str) -> Result<Option<(String, u64)>> {
+async fn read_record(tenant: &Tenant, kind: &str, key: &str) -> Result<Option<(String, u64)>> {
     match tenant.get_record(kind, digest(key), LINEARIZABLE, CALL_TIMEOUT).await {
         Ok(read) => {
             let text = String::from_utf8(read.value.value.to_vec())?;
@@ -54,8 +54,9 @@ fn created_family(response: &Transacted) -> Result<Issued> {
 }
 
 async fn is_active(tenant: &Tenant, issued: &Issued) -> Result<bool> {
-    let seen = tenant.validate(&issued.token, Check::new().client(CLIENT), CALL_TIMEOUT).await?;
-    Ok(matches!(seen, Validation::Active(_)))
+    let validation =
+        tenant.validate(&issued.token, Check::new().client(CLIENT), CALL_TIMEOUT).await?;
+    Ok(matches!(validation, Validation::Active(_)))
 }
 
 /// Exchanges a code for a family and writes the consent, in one transaction.
@@ -94,8 +95,8 @@ async fn code_exchange_is_atomic() -> Result<()> {
     let Err(stopped) = &aborted.outcome else { bail!("{aborted:?}") };
     ensure!(stopped.operation == 2, "{stopped:?}");
     ensure!(stopped.why == StoppedBy::Refused(Refusal::AlreadyExists), "{stopped:?}");
-    ensure!(value(&tenants[2], "code", "second").await? == Some(("grant".into(), 1)));
-    ensure!(value(&tenants[2], "consent", "alice").await? == Some(("first".into(), 1)));
+    ensure!(read_record(&tenants[2], "code", "second").await? == Some(("grant".into(), 1)));
+    ensure!(read_record(&tenants[2], "consent", "alice").await? == Some(("first".into(), 1)));
     let families = Families::of_subject("alice");
     ensure!(tenants[0].count_families(&families, CALL_TIMEOUT).await?.value.families == 1);
 
@@ -145,7 +146,7 @@ async fn token_reuse_revokes_the_family_and_rolls_back_the_transaction() -> Resu
     // The revocation persists, although the transaction's other steps are rolled back.
     for tenant in &tenants {
         ensure!(!is_active(tenant, &second).await?, "the family is still active");
-        ensure!(value(tenant, "consent", "alice").await?.is_none(), "the record exists");
+        ensure!(read_record(tenant, "consent", "alice").await?.is_none(), "the record exists");
         let families = Families::of_subject("mallory");
         ensure!(tenant.count_families(&families, CALL_TIMEOUT).await?.value.families == 0);
     }
@@ -156,13 +157,13 @@ async fn token_reuse_revokes_the_family_and_rolls_back_the_transaction() -> Resu
 /// All transactions must get the same successor, and each must write its own record.
 #[tokio::test]
 async fn concurrent_transactions_share_one_rotation_and_all_commit() -> Result<()> {
-    const SIBLINGS: usize = 60;
+    const CALLERS: usize = 60;
     let mut world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     let first = tenants[0].create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
 
-    let calls = (0..SIBLINGS).map(|nth| {
+    let calls = (0..CALLERS).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
         let token = first.token.clone();
         tokio::spawn(async move {
@@ -200,9 +201,9 @@ async fn concurrent_transactions_share_one_rotation_and_all_commit() -> Result<(
 
     world.cluster.restart(leader)?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
-    let records = (0..SIBLINGS).map(|nth| {
+    let records = (0..CALLERS).map(|nth| {
         let tenant = &tenants[nth % tenants.len()];
-        async move { value(tenant, "sibling", &nth.to_string()).await }
+        async move { read_record(tenant, "sibling", &nth.to_string()).await }
     });
     ensure!(try_join_all(records).await?.iter().all(Option::is_some), "a record is missing");
     Ok(())
@@ -225,8 +226,8 @@ async fn request_id_applies_to_the_whole_transaction() -> Result<()> {
     ensure!(matches!(other, Err(Error::Refused(Refusal::NameReused))), "{other:?}");
 
     // A single step must not have a request id of its own.
-    let named = consent("three").request_id(RequestId([8; 16]));
-    let error = tenants[0].transact().then(Step::put_record(named)).send(CALL_TIMEOUT).await;
+    let step_with_id = consent("three").request_id(RequestId([8; 16]));
+    let error = tenants[0].transact().then(Step::put_record(step_with_id)).send(CALL_TIMEOUT).await;
     let Err(Error::InvalidArgument { violations }) = error else { bail!("{error:?}") };
     ensure!(violations[0].field == "then[0].request_id", "{violations:?}");
     Ok(())
@@ -283,7 +284,7 @@ async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
 
     world.cluster.restart(leader)?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
-    let last = value(&tenants[0], "plan", "p").await?;
+    let last = read_record(&tenants[0], "plan", "p").await?;
     ensure!(last == Some((second.fence.0.to_string(), 3)), "{last:?}");
     Ok(())
 }

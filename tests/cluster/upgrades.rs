@@ -70,9 +70,9 @@ async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
         }
 
         // The transfer can fail if the target has just restarted, so retry until the deadline.
-        let moved =
+        let transfer =
             cluster.client(leader)?.admin().transfer_leader(Some(target), CALL_TIMEOUT).await;
-        ensure!(Instant::now() < deadline, "{} does not lead: {moved:?}", cluster.name(node));
+        ensure!(Instant::now() < deadline, "{} does not lead: {transfer:?}", cluster.name(node));
     }
 }
 
@@ -137,7 +137,7 @@ async fn all_nodes_are_healthy_after_upgrading_release_0_2_under_load() -> Resul
 }
 
 async fn upgrade_under_load(version: &str) -> Result<()> {
-    let new = binary()?;
+    let new_binary = binary()?;
     let mut world = TestWorld::start(spec(&released::binary(version)?)).await?;
 
     // This request is sent before the upgrade and retried after it, as if the response was lost.
@@ -148,7 +148,7 @@ async fn upgrade_under_load(version: &str) -> Result<()> {
 
     let load = Load::start(&world, 8).await?;
     for node in 0..world.cluster.len() {
-        restart_with(&mut world.cluster, node, &new).await?;
+        restart_with(&mut world.cluster, node, &new_binary).await?;
 
         // Provoke a refusal whose message is stored in the state. If the releases worded it
         // differently, the replicas would diverge.
@@ -209,7 +209,7 @@ async fn the_latest_release_is_upgraded_node_by_node_and_nothing_is_lost() -> Re
 /// Upgrades from a release whose highest level is `old_level`, and rolls one node back midway.
 async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> {
     let released = released::binary(version)?;
-    let new = binary()?;
+    let new_binary = binary()?;
     let mut cluster = Cluster::start(spec(&released))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
 
@@ -222,7 +222,7 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
         let last = (first + 2) % 3;
 
         // Run an old leader with a new follower, and then a new leader with old followers.
-        restart_with(cluster, second, &new).await?;
+        restart_with(cluster, second, &new_binary).await?;
         make_leader(cluster, first).await?;
         wait_for_rotations(&recorder, 200).await?;
         make_leader(cluster, second).await?;
@@ -232,8 +232,8 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
         restart_with(cluster, second, &released).await?;
         wait_for_rotations(&recorder, 200).await?;
 
-        restart_with(cluster, second, &new).await?;
-        restart_with(cluster, first, &new).await?;
+        restart_with(cluster, second, &new_binary).await?;
+        restart_with(cluster, first, &new_binary).await?;
         for node in [first, second] {
             wait_healthy(cluster, node).await?;
         }
@@ -252,7 +252,7 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
         // Upgrade the last node while it leads. Now the level must rise.
         make_leader(cluster, last).await?;
         wait_for_rotations(&recorder, 200).await?;
-        restart_with(cluster, last, &new).await?;
+        restart_with(cluster, last, &new_binary).await?;
         wait_for_latest_level(cluster).await?;
         wait_for_rotations(&recorder, 500).await?;
         Ok(0)
@@ -298,7 +298,7 @@ async fn expect_active(world: &TestWorld, node: usize, family: &Issued) -> Resul
 async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_rises() -> Result<()>
 {
     let released = released::binary(released::OLDEST)?;
-    let new = binary()?;
+    let new_binary = binary()?;
     let mut world = TestWorld::start(spec(&released)).await?;
     let load = Load::start(&world, 8).await?;
     let families = world.create_families("mallory", 500).await?;
@@ -307,20 +307,20 @@ async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_r
     else {
         anyhow::bail!("the current token did not rotate")
     };
-    restart_with(&mut world.cluster, 0, &new).await?;
+    restart_with(&mut world.cluster, 0, &new_binary).await?;
 
     // A joining node of the old release must accept a base file from a leader of the new release.
     make_leader(&world.cluster, 0).await?;
     write_base_files(&world.cluster).await?;
-    let old = world.cluster.grow()?;
-    world.cluster.join(old, true).await?;
-    ensure!(world.cluster.status(old).await?.base_index.is_some(), "no base file arrived");
-    expect_active(&world, old, &head).await?;
+    let old_node = world.cluster.grow()?;
+    world.cluster.join(old_node, true).await?;
+    ensure!(world.cluster.status(old_node).await?.base_index.is_some(), "no base file arrived");
+    expect_active(&world, old_node, &head).await?;
 
     // A joining node of the new release must accept a base file from a leader of the old release.
     make_leader(&world.cluster, 1).await?;
     write_base_files(&world.cluster).await?;
-    world.cluster.set_binary_for_new_nodes(&new);
+    world.cluster.set_binary_for_new_nodes(&new_binary);
     let new_node = world.cluster.grow()?;
     world.cluster.join(new_node, false).await?;
     ensure!(world.cluster.status(new_node).await?.base_index.is_some(), "no base file arrived");
@@ -329,10 +329,10 @@ async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_r
 
     // The level stays at 0 until the last old node has been upgraded.
     for node in [1, 2] {
-        restart_with(&mut world.cluster, node, &new).await?;
+        restart_with(&mut world.cluster, node, &new_binary).await?;
         ensure!(levels(&world.cluster).await?.iter().all(|level| *level == 0), "{node}");
     }
-    restart_with(&mut world.cluster, old, &new).await?;
+    restart_with(&mut world.cluster, old_node, &new_binary).await?;
     wait_for_latest_level(&world.cluster).await?;
     load.wait_for_rotations(200).await?;
 
@@ -340,22 +340,22 @@ async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_r
     write_base_files(&world.cluster).await?;
     world.cluster.stop(2, CALL_TIMEOUT).await?;
     world.cluster.upgrade(2, &released)?;
-    let ended = world.cluster.process(2).wait_for_exit(CALL_TIMEOUT).await?;
+    let exit_status = world.cluster.process(2).wait_for_exit(CALL_TIMEOUT).await?;
     let message = world.cluster.process(2).log_tail(5);
     println!("the old release reports: {message}");
     ensure!(
-        !ended.success() && message.contains("format version 2 is not known"),
-        "{ended} {message}"
+        !exit_status.success() && message.contains("format version 2 is not known"),
+        "{exit_status} {message}"
     );
 
-    world.cluster.upgrade(2, &new)?;
+    world.cluster.upgrade(2, &new_binary)?;
     world.cluster.wait_node_ready(2, Instant::now() + STARTUP_TIMEOUT).await?;
 
     // A new node with the old release can't join anymore, either.
     world.cluster.set_binary_for_new_nodes(&released);
-    let late = world.cluster.grow()?;
+    let rejected_node = world.cluster.grow()?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
-    let address = world.cluster.peer_address(late);
+    let address = world.cluster.peer_address(rejected_node);
     let deadline = Instant::now() + CALL_TIMEOUT;
     let refused = loop {
         let admin = world.cluster.client(leader)?.admin();
@@ -369,11 +369,11 @@ async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_r
     };
     println!("the leader reports: {refused}");
     ensure!(refused.contains("start it with the release that the members run"), "{refused}");
-    world.cluster.kill(late).await?;
+    world.cluster.kill(rejected_node).await?;
 
     println!("{} rotations", load.stop().await?);
     expect_no_fenced_node(&mut world.cluster)?;
-    for node in 0..late {
+    for node in 0..rejected_node {
         expect_active(&world, node, &head).await?;
     }
     world.cluster.stop_all(CALL_TIMEOUT).await

@@ -13,19 +13,22 @@ use tokio::time::{Instant, timeout};
 
 use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TestWorld};
 
-const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Revokes one new subject after another until `stop` is set. Returns the position and the subject
 /// of each revocation.
-async fn revoke(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<(Position, String)>> {
-    let mut cuts = Vec::new();
+async fn revoke_subjects(
+    tenant: Tenant,
+    stop: watch::Receiver<bool>,
+) -> Result<Vec<(Position, String)>> {
+    let mut revocations = Vec::new();
     while !*stop.borrow() {
-        let subject = format!("subject-{}", cuts.len());
+        let subject = format!("subject-{}", revocations.len());
         let position = tenant.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
-        cuts.push((position, subject));
+        revocations.push((position, subject));
     }
-    Ok(cuts)
+    Ok(revocations)
 }
 
 /// Collects revocations until it reaches `final_position`, which the test sets at its end. After
@@ -37,7 +40,7 @@ async fn watch_until(
     mut final_position: watch::Receiver<Option<Position>>,
 ) -> Result<Vec<(Position, String)>> {
     let mut received: Vec<(Position, String)> = Vec::new();
-    let mut watcher = tenant.watch(Begin::At(from), PROBE_INTERVAL, IDLE_TIMEOUT);
+    let mut watcher = tenant.watch(Begin::At(from), HEARTBEAT_INTERVAL, IDLE_TIMEOUT);
     loop {
         let last = *final_position.borrow_and_update();
         if last.is_some() && received.last().map(|(position, _)| *position) >= last {
@@ -63,7 +66,7 @@ async fn watch_until(
 
         if received.len() % events_per_connection == events_per_connection - 1 {
             let cursor = watcher.place().unwrap_or(from);
-            watcher = tenant.watch(Begin::At(cursor), PROBE_INTERVAL, IDLE_TIMEOUT);
+            watcher = tenant.watch(Begin::At(cursor), HEARTBEAT_INTERVAL, IDLE_TIMEOUT);
         }
     }
 }
@@ -74,20 +77,20 @@ async fn watcher_gets_every_revocation_once_and_in_order_despite_restarts() -> R
     let tenant = world.tenant()?;
 
     // Get a cursor from before the first revocation.
-    let mut first = tenant.watch(Begin::Now, PROBE_INTERVAL, IDLE_TIMEOUT);
-    let Notice::Fresh { place, .. } = timeout(CALL_TIMEOUT, first.next()).await? else {
+    let mut first_watcher = tenant.watch(Begin::Now, HEARTBEAT_INTERVAL, IDLE_TIMEOUT);
+    let Notice::Fresh { place, .. } = timeout(CALL_TIMEOUT, first_watcher.next()).await? else {
         bail!("expected a freshness notice, because nothing was revoked yet");
     };
 
     let (stop, stopped) = watch::channel(false);
-    let (last, final_position) = watch::channel(None);
+    let (final_position_sender, final_position) = watch::channel(None);
     // The three watchers reconnect often, occasionally and never.
     let watchers: Vec<_> = [7, 50, 1_000_000]
         .map(|events| {
             tokio::spawn(watch_until(tenant.clone(), place, events, final_position.clone()))
         })
         .into();
-    let revoking = tokio::spawn(revoke(tenant.clone(), stopped));
+    let revocation_task = tokio::spawn(revoke_subjects(tenant.clone(), stopped));
 
     for round in 0..4 {
         let node = match round {
@@ -101,12 +104,12 @@ async fn watcher_gets_every_revocation_once_and_in_order_despite_restarts() -> R
     }
 
     stop.send_replace(true);
-    let revoked = timeout(CALL_TIMEOUT, revoking).await???;
+    let revoked = timeout(CALL_TIMEOUT, revocation_task).await???;
     ensure!(revoked.len() > 50, "only {} revocations", revoked.len());
-    last.send_replace(revoked.last().map(|(position, _)| *position));
+    final_position_sender.send_replace(revoked.last().map(|(position, _)| *position));
 
-    for received in watchers {
-        let received = timeout(CALL_TIMEOUT, received).await???;
+    for watcher in watchers {
+        let received = timeout(CALL_TIMEOUT, watcher).await???;
         ensure!(
             received == revoked,
             "received {} of {}, or in another order",
@@ -208,8 +211,9 @@ async fn view_without_quorum_fails_closed_and_recovers() -> Result<()> {
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let follower = (leader + 1) % 3;
     world.cluster.process(follower).freeze()?;
-    let cut = world.tenant_on(leader)?.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
-    view.fresh(cut, CALL_TIMEOUT).await?;
+    let cutoff_position =
+        world.tenant_on(leader)?.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
+    view.fresh(cutoff_position, CALL_TIMEOUT).await?;
     ensure!(matches!(view.check(&claims), Verdict::Denied(_)));
 
     world.cluster.process(follower).thaw()?;

@@ -98,12 +98,12 @@ impl TestWorld {
 
     /// Returns the number of commands that the leader has applied since it started.
     pub async fn applied_commands(&self, leader: usize) -> Result<u64> {
-        let mut applied = None;
+        let mut previous_count = None;
         loop {
-            let now = self.cluster.status(leader).await?.commands_applied;
+            let count = self.cluster.status(leader).await?.commands_applied;
             // Poll until two readings agree, because retried calls may still be waiting in the log.
-            if applied.replace(now) == Some(now) {
-                return Ok(now);
+            if previous_count.replace(count) == Some(count) {
+                return Ok(count);
             }
         }
     }

@@ -19,7 +19,7 @@ fn packages(edges: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn tests_add_no_feature_to_the_dependencies_of_the_program() {
+fn tests_enable_no_extra_features_in_shared_dependencies() {
     let with_tests = packages("normal,dev,no-proc-macro");
     let without_tests = packages("normal,no-proc-macro");
     let compiled_twice: Vec<_> = without_tests.difference(&with_tests).collect();

@@ -81,21 +81,26 @@ fn how_to_examples_appear_in_every_listed_file() {
     let root = super::root();
     let text = std::fs::read_to_string(root.join("docs/contributors/extending.md"))
         .expect("a readable document");
-    let lists: Vec<&str> = text.split("\n## How to add ").skip(1).collect();
-    assert!(lists.len() >= 4, "{} sections: has the notation changed?", lists.len());
+    let sections: Vec<&str> = text.split("\n## How to add ").skip(1).collect();
+    assert!(sections.len() >= 4, "{} sections: has the notation changed?", sections.len());
 
-    for list in lists {
-        let title = list.lines().next().unwrap_or_default();
-        let list = list.split("\n## ").next().unwrap_or_default();
-        let example = list.split("\nExample: ").nth(1);
+    for section in sections {
+        let title = section.lines().next().unwrap_or_default();
+        let section = section.split("\n## ").next().unwrap_or_default();
+        let example = section.split("\nExample: ").nth(1);
         let example = example.unwrap_or_else(|| panic!("\"How to add {title}\" has no example"));
         let spans = code_spans(example.split("\n\n").next().unwrap_or_default());
-        let [word, files @ ..] = &spans[..] else { panic!("the example of {title} is empty") };
+        let [identifier, files @ ..] = &spans[..] else {
+            panic!("the example of {title} is empty")
+        };
         assert!(files.len() >= 3, "{title}: {files:?}");
 
         for file in files {
             let source = std::fs::read_to_string(root.join(file)).expect("a readable file");
-            assert!(source.contains(word), "adding {title}: {file} does not mention {word}");
+            assert!(
+                source.contains(identifier),
+                "adding {title}: {file} does not mention {identifier}"
+            );
         }
     }
 }
@@ -142,7 +147,7 @@ fn documentation_links_resolve() {
 
 /// The paths below `docs/` that released binaries and packages mention in messages, help texts and
 /// comments. These pages must keep existing.
-const RELEASED_ADDRESSES: &str = include_str!("released_addresses.txt");
+const RELEASED_DOC_PATHS: &str = include_str!("released_addresses.txt");
 
 #[test]
 fn pages_referenced_from_code_exist() {
@@ -154,7 +159,7 @@ fn pages_referenced_from_code_exist() {
     let words = sources.split(|c| !is_path_char(c)).map(|word| word.trim_end_matches('.'));
     let current = words.filter_map(|word| word.strip_prefix("docs/"));
 
-    for address in current.filter(|path| path.contains(".md")).chain(RELEASED_ADDRESSES.lines()) {
+    for address in current.filter(|path| path.contains(".md")).chain(RELEASED_DOC_PATHS.lines()) {
         let (page, heading) = address.split_once('#').unwrap_or((address, ""));
         let page = root.join("docs").join(page);
         assert!(page.exists(), "the code refers to docs/{address}, which does not exist");
@@ -169,7 +174,7 @@ fn pages_referenced_from_code_exist() {
 }
 
 #[test]
-fn only_the_table_of_releases_names_commits() {
+fn commit_hashes_appear_only_in_the_table_of_releases() {
     for document in super::files(&super::root(), "md") {
         let text = std::fs::read_to_string(&document).expect("a readable document");
         // A short commit hash has 7 or 8 hex digits. Plain numbers don't count.

@@ -193,7 +193,7 @@ const PROPOSERS: [&str; 2] =
     ["crates/server-base/src/admission/permit.rs", "crates/server-base/src/audit.rs"];
 
 #[test]
-fn only_a_permit_proposes_commands_for_callers() {
+fn server_proposes_commands_only_through_admission_permits_and_the_audit_log() {
     let mut found = Vec::new();
     for path in super::files(&super::root().join("crates"), "rs") {
         let text = std::fs::read_to_string(&path).expect("source is text");

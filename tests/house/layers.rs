@@ -13,14 +13,14 @@ use std::path::Path;
 /// The comment in core's `lib.rs` that marks the only layer that may contain an import cycle. Its
 /// modules need each other: a family's status depends on its session and on revocations, and
 /// revocations update both families and sessions.
-const CIRCULAR_LAYER: &str = "// The rules that depend on each other.";
+const CYCLE_MARKER: &str = "// The rules that depend on each other.";
 
 /// The file in core whose macro lists the type of each row kind. It is exempt from the check,
 /// because only higher layers expand the macro's references to those types.
-const TABLE_OF_KINDS: &str = "rows/kinds.rs";
+const ROW_KINDS_FILE: &str = "rows/kinds.rs";
 
 /// Returns the maximum number of top-level modules in a crate. `x.rs` and `x/` count as one.
-fn top_names_max(name: &str) -> Option<usize> {
+fn top_level_modules_max(name: &str) -> Option<usize> {
     match name {
         "core" => Some(30),
         _ if name == "raft" || name == "cli" || name.starts_with("server") => Some(16),
@@ -35,7 +35,7 @@ type Sources = BTreeMap<String, String>;
 type Imports<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
 
 #[test]
-fn each_crate_keeps_the_layers_that_it_declares() {
+fn imports_follow_the_layers_declared_in_each_lib_rs() {
     let mut report = String::new();
     let libraries = super::files(&super::root().join("crates"), "rs");
     let libraries: Vec<_> = libraries.iter().filter(|path| path.ends_with("src/lib.rs")).collect();
@@ -65,7 +65,7 @@ fn find_violations(name: &str, sources: &Sources) -> Vec<String> {
     let mut violations = Vec::new();
     let modules = sources.keys().filter(|file| *file != "lib.rs");
     let top_names: BTreeSet<_> = modules.map(|file| module_path(file)[0]).collect();
-    if let Some(max) = top_names_max(name).filter(|max| top_names.len() > *max) {
+    if let Some(max) = top_level_modules_max(name).filter(|max| top_names.len() > *max) {
         violations.push(format!("src has {} names, and may have {max}", top_names.len()));
     }
 
@@ -77,7 +77,7 @@ fn find_violations(name: &str, sources: &Sources) -> Vec<String> {
         })
         .collect();
 
-    let mut imports = imports(name, sources);
+    let mut imports = collect_imports(name, sources);
     for (module, used) in &mut imports {
         let layer = layer_by_module[module];
         for (other, file) in used.iter() {
@@ -94,7 +94,7 @@ fn find_violations(name: &str, sources: &Sources) -> Vec<String> {
 
         // For the cycle search, keep only imports within one layer. A cycle across layers contains
         // an upward import, which was reported above.
-        let may_be_circular = name == "core" && layers[layer].contains(CIRCULAR_LAYER);
+        let may_be_circular = name == "core" && layers[layer].contains(CYCLE_MARKER);
         used.retain(|other, _| layer_by_module.get(other) == Some(&layer) && !may_be_circular);
     }
 
@@ -119,7 +119,7 @@ fn module_path(file: &str) -> Vec<&str> {
 
 /// Follows the `mod` declarations from `lib.rs`, and collects what each file uses. A glob import of
 /// the whole crate appears as `*`.
-fn imports<'a>(name: &str, sources: &'a Sources) -> Imports<'a> {
+fn collect_imports<'a>(name: &str, sources: &'a Sources) -> Imports<'a> {
     let library = production_tokens(&sources["lib.rs"]);
     let modules = submodules(&library);
     let mut owners = re_exports(&library, &modules);
@@ -133,7 +133,7 @@ fn imports<'a>(name: &str, sources: &'a Sources) -> Imports<'a> {
         let code = production_tokens(text);
         pending.extend(submodules(&code).iter().map(|child| [&path[..], &[*child]].concat()));
 
-        if name == "core" && file == TABLE_OF_KINDS {
+        if name == "core" && file == ROW_KINDS_FILE {
             continue;
         }
 
@@ -216,7 +216,7 @@ fn first_names<'a>(path: &[&'a str]) -> Vec<&'a str> {
 /// text is the same for every module of the cycle, so that duplicates can be removed.
 fn shortest_cycle(imports: &Imports<'_>, start: &str) -> Option<String> {
     let mut queue = std::collections::VecDeque::from([(start, Vec::new())]);
-    let mut reached = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     while let Some((module, steps)) = queue.pop_front() {
         for (other, file) in &imports[module] {
             let mut steps = [&steps[..], &[format!("{file} uses {other}")]].concat();
@@ -225,7 +225,7 @@ fn shortest_cycle(imports: &Imports<'_>, start: &str) -> Option<String> {
                 steps.rotate_left(first);
                 return Some(format!("a cycle: {}", steps.join(", ")));
             }
-            if reached.insert(other) {
+            if visited.insert(other) {
                 queue.push_back((other, steps));
             }
         }
@@ -253,15 +253,15 @@ fn production_tokens(text: &str) -> Vec<&str> {
 /// Returns the number of tokens in the item, statement or field at the beginning of `code`.
 fn item_length(code: &[&str]) -> usize {
     let mut depth = 0;
-    let mut has_generics = false;
+    let mut may_have_generics = false;
     for (index, token) in code.iter().enumerate() {
         match (*token, depth) {
-            ("fn" | "impl" | "struct" | "enum" | "type", 0) => has_generics = true,
+            ("fn" | "impl" | "struct" | "enum" | "type", 0) => may_have_generics = true,
             ("(" | "[" | "{", _) => depth += 1,
             (")" | "]" | "}", 0) => return index,
             ("}", 1) | (";", 0) => return index + 1,
             // A comma ends a field or a variant, but not an item with generics such as `<A, B>`.
-            (",", 0) if !has_generics => return index + 1,
+            (",", 0) if !may_have_generics => return index + 1,
             (")" | "]" | "}", _) => depth -= 1,
             _ => {}
         }
@@ -327,7 +327,7 @@ fn comment_or_literal_length(text: &str) -> Option<usize> {
 /// middle layer has `a` and `b`, and its top layer is `high`.
 fn example_violations(name: &str, files: &[(&str, &str)]) -> Vec<String> {
     let library = format!(
-        "mod low;\n\n{CIRCULAR_LAYER}\nmod a;\npub mod b;\n\nmod high;\n\npub use high::{{X as Y}};"
+        "mod low;\n\n{CYCLE_MARKER}\nmod a;\npub mod b;\n\nmod high;\n\npub use high::{{X as Y}};"
     );
     let empty = ["low.rs", "a.rs", "b.rs", "high.rs"].map(|file| (file, ""));
     let files = empty.iter().chain(files).copied().chain([("lib.rs", library.as_str())]);

@@ -62,10 +62,10 @@ fn every_field_of_the_api_is_described() {
     let public = ["proto/jeton/v1", "proto/jeton/admin/v1"];
     for path in public.iter().flat_map(|dir| super::files(&super::root().join(dir), "proto")) {
         let text = std::fs::read_to_string(&path).expect("proto is text");
-        let mut described = false;
+        let mut follows_comment = false;
         for (number, line) in text.lines().map(str::trim).enumerate() {
             if line.starts_with("//") {
-                described = true;
+                follows_comment = true;
                 continue;
             }
 
@@ -74,10 +74,10 @@ fn every_field_of_the_api_is_described() {
                 && !["syntax", "option", "reserved"].iter().any(|word| line.starts_with(word));
             let is_declaration =
                 ["message ", "service ", "rpc ", "enum "].iter().any(|word| line.starts_with(word));
-            if (is_field || is_declaration) && !described {
+            if (is_field || is_declaration) && !follows_comment {
                 violations.push(format!("{}:{}: {line}", super::relative_path(&path), number + 1));
             }
-            described = false;
+            follows_comment = false;
         }
     }
 
@@ -88,7 +88,7 @@ fn every_field_of_the_api_is_described() {
 /// `#[serde(rename)]`. Otherwise, renaming the type would change its stored form without a compile
 /// error.
 #[test]
-fn each_name_that_the_codec_recognises_is_pinned_once() {
+fn each_type_name_known_to_the_codec_has_exactly_one_serde_rename() {
     let core = super::root().join("crates/core/src");
     let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("source is text");
 

@@ -138,10 +138,10 @@ impl Callers {
 
         for round in 0.. {
             // Skip removed nodes, whose calls would time out. The handle at index 0 uses all nodes.
-            let used = self.initial_voters();
-            let serving = std::iter::once(0).chain(used.iter().copied());
+            let voters = self.initial_voters();
+            let serving = std::iter::once(0).chain(voters.iter().copied());
             let serving: Vec<Tenant> = serving.map(|node| tenants[node].clone()).collect();
-            self.control.nodes_in_use.borrow_mut().insert(kind, used.into_iter().collect());
+            self.control.nodes_in_use.borrow_mut().insert(kind, voters.into_iter().collect());
 
             let object = (round * OBJECT_KINDS + kind) as u64;
             let setup = Setup { tenants: &serving, max_delay: CALL_DELAY_MAX };
@@ -176,14 +176,14 @@ impl Callers {
     pub async fn leader_status(&self) -> Result<(usize, ClusterStatus)> {
         let deadline = now() + CALL_TIMEOUT;
         loop {
-            let mut all = Vec::new();
+            let mut statuses = Vec::new();
             for node in self.initial_voters() {
                 let admin = self.clients[node - 1].admin();
-                all.extend(admin.status(Duration::from_millis(500)).await.ok());
+                statuses.extend(admin.status(Duration::from_millis(500)).await.ok());
             }
 
-            all.retain(|status| status.not_ready.is_none());
-            let newest = all
+            statuses.retain(|status| status.not_ready.is_none());
+            let newest = statuses
                 .into_iter()
                 .max_by_key(|status| (status.term, status.leader_id, status.position));
             if let Some(status) = newest

@@ -114,7 +114,7 @@ pub struct FaultInjector {
     /// The time at which the next recovery window is due.
     next_recovery_at: Duration,
     scheduled: Vec<(Duration, ScheduledAction)>,
-    cuts: Vec<BlockedLink>,
+    blocked_links: Vec<BlockedLink>,
     /// The number of faults injected so far.
     injected: u64,
     /// The faults that remain in this round.
@@ -137,7 +137,7 @@ impl FaultInjector {
         timing: Timing,
     ) -> Self {
         let scheduled = Vec::new();
-        let cuts = Vec::new();
+        let blocked_links = Vec::new();
         let round = Vec::new();
         let counts = FaultCounts::default();
         let recovery_window = liveness::recovery_timeout(timing);
@@ -153,7 +153,7 @@ impl FaultInjector {
             recovery_window,
             next_recovery_at,
             scheduled,
-            cuts,
+            blocked_links,
             injected,
             round,
             is_disabled,
@@ -241,9 +241,9 @@ impl FaultInjector {
     /// Partitions `nodes` from the other nodes.
     fn isolate(&mut self, sim: &mut Sim<'_>, nodes: &[usize]) {
         let others = (1..=self.machines.len()).filter(|other| !nodes.contains(other));
-        let cuts =
+        let links =
             others.flat_map(|other| nodes.iter().map(move |node| BlockedLink::Both(*node, other)));
-        self.block_links(sim, cuts.collect());
+        self.block_links(sim, links.collect());
     }
 
     /// Schedules a restart for nodes that a disk fault has stopped. Fails if a node stopped
@@ -280,21 +280,25 @@ impl FaultInjector {
     }
 
     /// Picks a running node at random, with a bias towards the leader.
-    fn pick_victim(&self, up: &[usize]) -> Option<usize> {
+    fn pick_victim(&self, running_nodes: &[usize]) -> Option<usize> {
         let prefers_leader = chance(60);
-        let any = choose(|rng| up.choose(rng).copied());
-        self.control.leader.get().filter(|leader| prefers_leader && up.contains(leader)).or(any)
+        let any = choose(|rng| running_nodes.choose(rng).copied());
+        self.control
+            .leader
+            .get()
+            .filter(|leader| prefers_leader && running_nodes.contains(leader))
+            .or(any)
     }
 
     fn inject_fault(&mut self, sim: &mut Sim<'_>) {
         self.next_fault_at = now() + random_duration(FAULT_INTERVAL_MS);
-        let up: Vec<usize> = self
+        let running_nodes: Vec<usize> = self
             .machines
             .iter()
             .filter(|machine| !machine.is_down.get())
             .map(|machine| machine.number)
             .collect();
-        let Some(node) = self.pick_victim(&up) else { return };
+        let Some(node) = self.pick_victim(&running_nodes) else { return };
         let ends_at = now() + random_duration(FAULT_DURATION_MS);
 
         match self.next_kind() {
@@ -309,20 +313,20 @@ impl FaultInjector {
             }
             FaultKind::PowerFailure => {
                 self.record_event(format_args!("power fails everywhere"));
-                up.into_iter().for_each(|node| self.crash(sim, node));
+                running_nodes.into_iter().for_each(|node| self.crash(sim, node));
             }
             FaultKind::Partition => {
                 self.heal_partitions(sim);
                 self.scheduled.retain(|(_, action)| *action != ScheduledAction::HealPartition);
-                let cuts = self.partition(node);
-                self.block_links(sim, cuts);
+                let links = self.pick_partition(node);
+                self.block_links(sim, links);
                 self.counts.partitions += 1;
                 self.scheduled.push((ends_at, ScheduledAction::HealPartition));
             }
             FaultKind::SlowSyncs => {
-                let slow = choose(|rng| *[20, 100, 600, 1_500].choose(rng).unwrap_or(&20));
-                self.record_event(format_args!("syncs of node {node} take up to {slow} ms"));
-                self.machine(node).set_fsync_delay(slow);
+                let delay_ms = choose(|rng| *[20, 100, 600, 1_500].choose(rng).unwrap_or(&20));
+                self.record_event(format_args!("syncs of node {node} take up to {delay_ms} ms"));
+                self.machine(node).set_fsync_delay(delay_ms);
                 self.counts.disks += 1;
                 self.scheduled.push((ends_at, ScheduledAction::RepairDisk(node)));
             }
@@ -336,10 +340,12 @@ impl FaultInjector {
             }
             FaultKind::FullDisk => {
                 let machine = self.machine(node);
-                let left = choose(|rng| rng.random_range(FULL_DISK_FREE_BYTES));
-                machine.disk.limit(Some(machine.disk.used() + left));
+                let free_bytes = choose(|rng| rng.random_range(FULL_DISK_FREE_BYTES));
+                machine.disk.limit(Some(machine.disk.used() + free_bytes));
                 machine.may_stop.set(true);
-                self.record_event(format_args!("the disk of node {node} has {left} bytes left"));
+                self.record_event(format_args!(
+                    "the disk of node {node} has {free_bytes} bytes left"
+                ));
                 self.counts.disks += 1;
                 self.scheduled.push((ends_at, ScheduledAction::RepairDisk(node)));
             }
@@ -376,7 +382,7 @@ impl FaultInjector {
 
     /// Picks the links to block for a partition that involves node `first`. The callers' host takes
     /// part in half of the partitions.
-    fn partition(&self, first: usize) -> Vec<BlockedLink> {
+    fn pick_partition(&self, first: usize) -> Vec<BlockedLink> {
         let mut nodes: Vec<usize> = self.machines.iter().map(|machine| machine.number).collect();
         nodes.extend(chance(50).then_some(CALLERS_HOST));
         choose(|rng| nodes.shuffle(rng));
@@ -395,10 +401,11 @@ impl FaultInjector {
             3 => others.iter().map(|other| BlockedLink::OneWay(*other, target)).collect(),
             // Arrange the nodes in a ring, and let only neighbours communicate.
             4 if nodes.len() > 3 => {
-                let far = |a: usize, b: usize| b - a != 1 && b - a != nodes.len() - 1;
+                let are_not_neighbours =
+                    |a: usize, b: usize| b - a != 1 && b - a != nodes.len() - 1;
                 let pairs =
                     (0..nodes.len()).flat_map(|a| (a + 1..nodes.len()).map(move |b| (a, b)));
-                let pairs = pairs.filter(|(a, b)| far(*a, *b));
+                let pairs = pairs.filter(|(a, b)| are_not_neighbours(*a, *b));
                 pairs.map(|(a, b)| BlockedLink::Both(nodes[a], nodes[b])).collect()
             }
             // Split the nodes into two groups.
@@ -411,30 +418,30 @@ impl FaultInjector {
         }
     }
 
-    fn block_links(&mut self, sim: &mut Sim<'_>, cuts: Vec<BlockedLink>) {
-        self.record_event(format_args!("{cuts:?}"));
-        for cut in &cuts {
-            match *cut {
+    fn block_links(&mut self, sim: &mut Sim<'_>, links: Vec<BlockedLink>) {
+        self.record_event(format_args!("{links:?}"));
+        for link in &links {
+            match *link {
                 // As with TCP, the held messages arrive after the partition heals.
                 BlockedLink::Both(a, b) => sim.hold(address(a), address(b)),
                 // The messages are lost, which breaks their connections.
                 BlockedLink::OneWay(from, to) => sim.partition_oneway(address(from), address(to)),
             }
         }
-        self.cuts.extend(cuts);
+        self.blocked_links.extend(links);
     }
 
     /// Heals all partitions, except for the links of a frozen node. Otherwise that node would
     /// process messages while its clocks are stopped, which no real node does.
     fn heal_partitions(&mut self, sim: &mut Sim<'_>) {
-        for cut in std::mem::take(&mut self.cuts) {
-            let (BlockedLink::Both(a, b) | BlockedLink::OneWay(a, b)) = cut;
-            let is_held = self
+        for link in std::mem::take(&mut self.blocked_links) {
+            let (BlockedLink::Both(a, b) | BlockedLink::OneWay(a, b)) = link;
+            let has_frozen_node = self
                 .machines
                 .iter()
                 .any(|machine| [a, b].contains(&machine.number) && machine.is_frozen());
-            match cut {
-                _ if is_held => sim.hold(address(a), address(b)),
+            match link {
+                _ if has_frozen_node => sim.hold(address(a), address(b)),
                 BlockedLink::Both(..) => sim.release(address(a), address(b)),
                 BlockedLink::OneWay(..) => sim.repair_oneway(address(a), address(b)),
             }

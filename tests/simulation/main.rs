@@ -63,7 +63,8 @@ const LIKELY_SEEDS: [(Fault, u64); 7] = [
 const REPEATED_SEED_COUNT: usize = 2;
 /// The number of seeds at the end of `seeds.txt` that always run.
 const RECENT_REGRESSION_COUNT: usize = 2;
-const NOT_PLANTABLE: &str = "a release build needs --features jeton-core/planted-faults for this";
+const FAULTS_DISABLED_MESSAGE: &str =
+    "a release build needs --features jeton-core/planted-faults for this";
 
 /// A test case, listed and filtered as in Rust's standard test harness.
 struct Test {
@@ -84,7 +85,7 @@ enum Check {
 /// and runs the tests that the arguments select.
 fn main() -> Result<()> {
     if let Ok(seed) = std::env::var(SEED_ENV) {
-        println!("{}", seed::run(seed.parse().context(SEED_ENV)?, planted()?)?);
+        println!("{}", seed::run(seed.parse().context(SEED_ENV)?, planted_fault_from_env()?)?);
         return Ok(());
     }
 
@@ -127,7 +128,7 @@ fn main() -> Result<()> {
     // Run the tests on one worker thread per CPU.
     let queue = Mutex::new(tests.into_iter());
     let failed = AtomicBool::new(false);
-    let work = || {
+    let worker = || {
         loop {
             let next = queue.lock().next();
             let Some(test) = next else { return };
@@ -143,7 +144,7 @@ fn main() -> Result<()> {
 
     std::thread::scope(|threads| {
         for _ in 0..std::thread::available_parallelism().map_or(1, NonZero::get) {
-            threads.spawn(work);
+            threads.spawn(worker);
         }
     });
     ensure!(!failed.into_inner(), "some tests failed");
@@ -201,7 +202,7 @@ impl Check {
                 Ok(report)
             }
             Self::Planted(fault) => {
-                ensure!(Fault::CAN_BE_PLANTED, NOT_PLANTABLE);
+                ensure!(Fault::CAN_BE_PLANTED, FAULTS_DISABLED_MESSAGE);
                 let seeds: &[u64] = match fault {
                     Fault::ShortWait
                     | Fault::UnlistedEnd
@@ -219,7 +220,7 @@ impl Check {
 
                 for &seed in &seeds {
                     if let Err(error) = simulate(seed, Some(fault))? {
-                        return Ok(format!("seed {seed}: {}", reason(&error)));
+                        return Ok(format!("seed {seed}: {}", failure_reason(&error)));
                     }
                 }
                 bail!("the seeds {seeds:?} don't detect the fault")
@@ -229,15 +230,15 @@ impl Check {
 }
 
 /// Extracts the cause of a failure from a seed's output.
-fn reason(output: &str) -> &str {
+fn failure_reason(output: &str) -> &str {
     let mut lines = output.lines().skip_while(|line| !line.starts_with("Error:"));
     let error = lines.next().unwrap_or("the process failed without an error message");
     lines.skip_while(|line| *line != "Caused by:").nth(1).unwrap_or(error).trim()
 }
 
-fn planted() -> Result<Option<Fault>> {
+fn planted_fault_from_env() -> Result<Option<Fault>> {
     let Ok(name) = std::env::var(FAULT_ENV) else { return Ok(None) };
-    ensure!(Fault::CAN_BE_PLANTED, NOT_PLANTABLE);
+    ensure!(Fault::CAN_BE_PLANTED, FAULTS_DISABLED_MESSAGE);
     let fault = Fault::ALL.iter().find(|fault| format!("{fault:?}") == name);
     Ok(Some(*fault.with_context(|| format!("unknown fault {name}"))?))
 }
@@ -245,15 +246,15 @@ fn planted() -> Result<Option<Fault>> {
 /// Simulates a seed in a child process. The inner result is the seed's report, or its whole output
 /// if the seed failed.
 fn simulate(seed: u64, fault: Option<Fault>) -> Result<Result<String, String>> {
-    let mut run = Command::new(std::env::current_exe()?);
+    let mut command = Command::new(std::env::current_exe()?);
     // Don't save linearizability histories. CI rechecks every saved history, and simulations would
     // produce too many.
-    run.env(SEED_ENV, seed.to_string()).env_remove("JETON_LINEAR_HISTORIES");
+    command.env(SEED_ENV, seed.to_string()).env_remove("JETON_LINEAR_HISTORIES");
     if let Some(fault) = fault {
-        run.env(FAULT_ENV, format!("{fault:?}"));
+        command.env(FAULT_ENV, format!("{fault:?}"));
     }
 
-    let output = run.output()?;
+    let output = command.output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(match text.lines().last() {
         Some(report) if output.status.success() => Ok(report.to_owned()),

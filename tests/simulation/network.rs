@@ -43,14 +43,14 @@ impl Connector for SimulatedNetwork {
 /// Accepts connections on a port of the current simulated host, until the node stops.
 pub async fn listen(port: u16) -> io::Result<Incoming> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-    let (accepted, incoming) = mpsc::channel(ACCEPT_BACKLOG);
+    let (sender, incoming) = mpsc::channel(ACCEPT_BACKLOG);
 
     tokio::spawn(async move {
         loop {
             let next = listener.accept().await;
             let next = next
                 .map(|(stream, _)| IncomingConnection::simulated(Box::new(TracedStream(stream))));
-            if accepted.send(next).await.is_err() {
+            if sender.send(next).await.is_err() {
                 return;
             }
         }

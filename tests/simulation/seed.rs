@@ -94,9 +94,9 @@ fn simulate(seed: u64) -> Result<Report> {
     };
 
     // Some members may run an older release.
-    let older = Level(choose(|rng| rng.random_range(0..Level::KNOWN.0)));
+    let old_level = Level(choose(|rng| rng.random_range(0..Level::KNOWN.0)));
     let old_percent = if chance(30) && seed < FIRST_LOCAL_CHECKS_SEED { 50 } else { 0 };
-    cluster.supports_redis = old_percent == 0 || older >= Level::OF_KEYS;
+    cluster.supports_redis = old_percent == 0 || old_level >= Level::OF_KEYS;
     cluster.regions = has_regions.then(Regions::random);
     let tick_ms = if has_regions { 2 } else { (delay_ms / 5).clamp(1, 5) };
     println!("{cluster:?}; without regions, messages take up to {delay_ms} ms");
@@ -116,7 +116,7 @@ fn simulate(seed: u64) -> Result<Report> {
     let machines = (1..=nodes).map(|number| {
         let is_old = number <= cluster.voters && chance(old_percent);
         let drift_percent = if cluster.local_checks && chance(70) { 5 } else { 0 };
-        Machine::new(number, if is_old { older } else { Level::KNOWN }, drift_percent)
+        Machine::new(number, if is_old { old_level } else { Level::KNOWN }, drift_percent)
     });
     let machines: Vec<_> = machines.collect();
     for machine in &machines {

@@ -35,7 +35,7 @@ fn schedule(name: &str, work: Work) {
     let Ok(runtime) = Handle::try_current() else { return };
 
     let fsync_delay_ms = FSYNC_DELAYS_MS
-        .with_borrow(|delays| delays.get(&runtime.id()).map_or(0, |slow| slow.get()));
+        .with_borrow(|delays| delays.get(&runtime.id()).map_or(0, |delay| delay.get()));
     let delay_max_ms = match name {
         "jeton-log" => fsync_delay_ms.max(3),
         // While the disk is full, this job retries in a loop, so give it a longer delay.

@@ -71,14 +71,14 @@ pub fn write(text: &str) -> anyhow::Result<bool> {
 /// Waits until the reader closes standard output. Never returns if the output is not a pipe.
 pub async fn stdout_closed() {
     let pipe = io::stdout().as_fd().try_clone_to_owned();
-    let closed = async {
+    let wait_for_close = async {
         // The pipe is only polled here, so it need not be non-blocking. The unchecked constructor
         // leaves it in blocking mode, which the code that prints relies on.
         let pipe = pipe::Sender::from_owned_fd_unchecked(pipe?)?;
         pipe.ready(Interest::ERROR).await
     };
 
-    if closed.await.is_err() {
+    if wait_for_close.await.is_err() {
         std::future::pending::<()>().await;
     }
 }

@@ -116,7 +116,7 @@ pub struct RedisArgs {
 }
 
 impl RedisArgs {
-    fn selection(&self) -> KeyFilter<'_> {
+    fn key_filter(&self) -> KeyFilter<'_> {
         KeyFilter { prefixes: &self.prefix, excluded: &self.except_prefix }
     }
 }
@@ -144,21 +144,21 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     let source_address = format!("{}:{}", address.host, address.port);
 
     let mut target = ClusterTarget::new(config, tenant.id().clone(), db, timeout);
-    let access = ConnectOptions { authorities: redis.redis_ca.clone(), timeout };
-    let follows = !redis.once && !redis.dry_run;
-    let mut source = RedisSource::connect(address, &access, follows).await?;
-    let outage_timeout = if follows { timeout.max(OUTAGE_TIMEOUT) } else { timeout };
+    let connect_options = ConnectOptions { authorities: redis.redis_ca.clone(), timeout };
+    let follows_changes = !redis.once && !redis.dry_run;
+    let mut source = RedisSource::connect(address, &connect_options, follows_changes).await?;
+    let outage_timeout = if follows_changes { timeout.max(OUTAGE_TIMEOUT) } else { timeout };
     let owners = Owners::fetch(&mut target, tenant.clone(), outage_timeout).await?;
     target.outage_timeout = outage_timeout;
 
-    let others = source.other_databases.iter().map(|(db, keys)| {
+    let database_notes = source.other_databases.iter().map(|(db, keys)| {
         format!("Database {db} has {keys} keys, too. It needs an import of its own.")
     });
-    let notes: Vec<String> = others.collect();
+    let notes: Vec<String> = database_notes.collect();
 
     let (printout, is_success) = if redis.dry_run {
         let mut overview = Overview::default();
-        let mut scan = Scan::new(redis.selection());
+        let mut scan = Scan::new(redis.key_filter());
         while let Some(page) = scan.next_page(&mut source).await? {
             page.keys.iter().for_each(|key| overview.add(key, &owners));
         }
@@ -178,12 +178,12 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
         }
 
         let mut copier = Copier::new(source, target, owners, journal, clock, &redis);
-        let copied = copy(&mut copier, &redis, &notes, format).await;
+        let copy_result = copy(&mut copier, &redis, &notes, format).await;
 
         // Save the journal even if copying failed. Ignore an error from saving, so that it doesn't
         // hide the error from copying.
         let _ = tokio::time::timeout(timeout, copier.save()).await;
-        let totals = copied.context(STOPPED_MESSAGE)?;
+        let totals = copy_result.context(STOPPED_MESSAGE)?;
         totals.final_report(&copier.compare().await?, notes)
     };
 
@@ -222,11 +222,11 @@ async fn copy(
     while timeout(PASS_DELAY, signals.next()).await.is_err() {
         // These passes are never interrupted, so their stop flag stays false.
         let mut counts = copier.run_pass(&AtomicBool::new(false)).await?;
-        let is_repeated = counts.refused == totals.refused;
+        let has_same_refusals = counts.refused == totals.refused;
         totals.add(&counts);
 
         // Every pass retries refused keys, so don't print the same refusals again.
-        if is_repeated {
+        if has_same_refusals {
             counts.refused.0.clear();
         }
         if counts != PassCounts::default() {
@@ -254,7 +254,7 @@ async fn copy_all(
         totals.add(&copier.run_pass(&is_stopped).await?);
         // Run one extra pass if expired copies must be recreated.
         let mut needs_repeat = copier.has_expired_copies;
-        while std::mem::take(&mut needs_repeat) || !copier.has_seen_all() {
+        while std::mem::take(&mut needs_repeat) || !copier.was_scan_complete() {
             totals.add(&copier.run_pass(&is_stopped).await?);
         }
         Ok(())

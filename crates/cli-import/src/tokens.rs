@@ -164,7 +164,7 @@ async fn import(
     let source = Source::open(&args.file);
     let source = source.map_err(|error| Usage::error(format!("{name} can't be read: {error}")))?;
     let mut file = ExportFile { args, source, duplicates: Arc::default() };
-    let mut parser = file.survey()?;
+    let mut parser = file.build_parser()?;
 
     let client = connect::client(connection).await?;
     let timeout = connection.timeout;
@@ -179,10 +179,10 @@ async fn import(
     // Validate the whole file before writing anything.
     file.find_duplicates(&parser)?;
     let expiry_max = parser.now.plus(settings.family_lifetime_max);
-    let mut report = file.check(&parser, expiry_max)?;
-    let key = file.key()?;
+    let mut report = file.validate_rows(&parser, expiry_max)?;
+    let key = file.import_record_key()?;
 
-    let transfer = |is_dry_run| {
+    let new_importer = |is_dry_run| {
         Arc::new(TokenImporter {
             tenant: tenant.clone(),
             is_dry_run,
@@ -199,8 +199,8 @@ async fn import(
     if args.all_or_nothing && report.invalid == 0 && !is_already_imported {
         // Some errors, such as a suspended user, can only be detected by the cluster. Do a dry run
         // to find them before anything is written.
-        let mut dry_run_report = file.check(&parser, expiry_max)?;
-        file.send(&parser, &transfer(true), Pass::Active, &mut dry_run_report).await?;
+        let mut dry_run_report = file.validate_rows(&parser, expiry_max)?;
+        file.send_rows(&parser, &new_importer(true), Pass::Active, &mut dry_run_report).await?;
         if dry_run_report.invalid > 0 {
             report = dry_run_report;
             report.active = report.imported;
@@ -212,11 +212,11 @@ async fn import(
     } else if is_already_imported {
         ImportOutcome::AlreadyImported
     } else {
-        let transfer = transfer(args.dry_run);
+        let importer = new_importer(args.dry_run);
         // Send the revoked and expired rows first. If an earlier import stored their tokens, they
         // should stop working as soon as possible.
-        file.send(&parser, &transfer, Pass::Ended, &mut report).await?;
-        file.send(&parser, &transfer, Pass::Active, &mut report).await?;
+        file.send_rows(&parser, &importer, Pass::Ended, &mut report).await?;
+        file.send_rows(&parser, &importer, Pass::Active, &mut report).await?;
         if args.dry_run { ImportOutcome::DryRun } else { ImportOutcome::Imported }
     };
 
@@ -281,7 +281,7 @@ impl ExportFile<'_> {
     }
 
     /// Scans the file to infer the meaning of its columns, and returns a parser for its rows.
-    fn survey(&mut self) -> anyhow::Result<RowParser> {
+    fn build_parser(&mut self) -> anyhow::Result<RowParser> {
         let args = self.args;
         let mut survey = ColumnSurvey::default();
         for row in self.rows()? {
@@ -304,7 +304,7 @@ impl ExportFile<'_> {
         Ok(parser)
     }
 
-    fn contents(
+    fn parsed_rows(
         &mut self,
         parser: &RowParser,
     ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<ParsedRow>>> {
@@ -321,9 +321,10 @@ impl ExportFile<'_> {
     }
 
     fn find_duplicates(&mut self, parser: &RowParser) -> anyhow::Result<()> {
-        let advice = "a large file needs temporary files: set TMPDIR to a directory with free space";
+        let advice =
+            "a large file needs temporary files: set TMPDIR to a directory with free space";
         let mut finder = DuplicateFinder::new();
-        for (index, row) in self.contents(parser)?.enumerate() {
+        for (index, row) in self.parsed_rows(parser)?.enumerate() {
             if let (_, Ok(content)) = row? {
                 finder.add(index, &content).context(advice)?;
             }
@@ -333,14 +334,18 @@ impl ExportFile<'_> {
     }
 
     /// Validates and counts the rows. `expiry_max` is the latest expiry that the tenant allows.
-    fn check(&mut self, parser: &RowParser, expiry_max: UnixMs) -> anyhow::Result<ImportReport> {
+    fn validate_rows(
+        &mut self,
+        parser: &RowParser,
+        expiry_max: UnixMs,
+    ) -> anyhow::Result<ImportReport> {
         let mut report = ImportReport::default();
-        for row in self.contents(parser)? {
+        for row in self.parsed_rows(parser)? {
             let (line, content) = row?;
             if let Ok(RowContent::Active(entry)) = &content {
                 report.shortened +=
                     usize::from(entry.expires_at.is_some_and(|end| end > expiry_max));
-                report.ends_successors |= !parser.is_sliding && entry.expires_at.is_some();
+                report.expiry_limits_family |= !parser.is_sliding && entry.expires_at.is_some();
             }
             report.add_row(line, content.as_ref().map_err(String::clone));
         }
@@ -348,7 +353,7 @@ impl ExportFile<'_> {
     }
 
     /// Returns the record key for this import: a digest of the file and its parsing flags.
-    fn key(&mut self) -> anyhow::Result<KeyDigest> {
+    fn import_record_key(&mut self) -> anyhow::Result<KeyDigest> {
         let ImportArgs { client, lifetime, utc, column, ignore, issued_at, date_order, .. } =
             self.args;
         let mut hash = Sha256::new_with_prefix(format!("{client:?} {lifetime:?} {utc} "));
@@ -369,15 +374,15 @@ impl ExportFile<'_> {
     }
 
     /// Sends the rows that `pass` selects to the cluster, concurrently.
-    async fn send(
+    async fn send_rows(
         &mut self,
         parser: &RowParser,
-        transfer: &Arc<TokenImporter>,
+        importer: &Arc<TokenImporter>,
         pass: Pass,
         report: &mut ImportReport,
     ) -> anyhow::Result<()> {
         let (count, label) = match pass {
-            Pass::Active if transfer.is_dry_run => (report.active, "checking tokens"),
+            Pass::Active if importer.is_dry_run => (report.active, "checking tokens"),
             Pass::Active => (report.active, "importing tokens"),
             Pass::Ended => (report.revocation_candidates, "checking ended tokens"),
         };
@@ -387,7 +392,7 @@ impl ExportFile<'_> {
 
         let progress = Progress::new(u32::try_from(count).unwrap_or(u32::MAX), None);
         let rows = self
-            .contents(parser)?
+            .parsed_rows(parser)?
             .filter_map(|row| row.map(|(line, content)| Some((line, content.ok()?))).transpose());
         let rows = rows.filter(|row| match row {
             Ok((_, RowContent::Active(_))) => pass == Pass::Active,
@@ -395,9 +400,9 @@ impl ExportFile<'_> {
             Err(_) => true,
         });
 
-        let tasks = rows.map(|row| tokio::spawn(Arc::clone(transfer).send_row(row)));
+        let tasks = rows.map(|row| tokio::spawn(Arc::clone(importer).send_row(row)));
         let mut responses = stream::iter(tasks).buffer_unordered(parallel::BULK_CALLERS as usize);
-        let collect = async {
+        let collect_outcomes = async {
             while let Some(response) = responses.next().await {
                 if let (line, Some(outcome)) = response?? {
                     report.add_outcome(line, outcome);
@@ -408,7 +413,7 @@ impl ExportFile<'_> {
         };
 
         tokio::select! {
-            result = collect => result,
+            result = collect_outcomes => result,
             never = progress.print(label) => match never {},
         }
     }

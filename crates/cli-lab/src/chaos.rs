@@ -114,14 +114,14 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         isolate()?;
     }
 
-    let program = |path: PathBuf| {
+    let resolve_program = |path: PathBuf| {
         path.canonicalize().with_context(|| format!("can't find the program {}", path.display()))
     };
     let seed = args.seed.map_or_else(random_seed, Ok)?;
     let upgrade = args.from.is_some().then_some(Fault::Upgrade);
     let plan = Plan {
-        binary: program(args.binary.map_or_else(std::env::current_exe, Ok)?)?,
-        from: args.from.map(program).transpose()?,
+        binary: resolve_program(args.binary.map_or_else(std::env::current_exe, Ok)?)?,
+        from: args.from.map(resolve_program).transpose()?,
         nodes: usize::from(args.nodes),
         round_trips: args.round_trips,
         local_checks: args.local_checks,
@@ -162,12 +162,12 @@ fn isolate() -> anyhow::Result<()> {
 
     // First check with a harmless command that `unshare` and `ip` work here.
     match unshare().args(["ip", "link", "set", "lo", "up"]).output() {
-        Ok(probe) if probe.status.success() => {
+        Ok(trial) if trial.status.success() => {
             let program = std::env::current_exe().context("can't find this program")?;
             let arguments = std::env::args_os().skip(1);
-            let former = std::fs::read_link(NETWORK_NAMESPACE_PATH)?;
+            let original_namespace = std::fs::read_link(NETWORK_NAMESPACE_PATH)?;
             let mut reexec = unshare();
-            reexec.arg(program).args(arguments).arg("--isolated").arg(former);
+            reexec.arg(program).args(arguments).arg("--isolated").arg(original_namespace);
             Err(reexec.exec().into())
         }
         _ => Ok(()),
@@ -201,12 +201,15 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
     }
     printout = printout.part("faults", injected).part("left_out", skipped_part);
 
-    if let Some((gap, after)) = report.longest_gap {
+    if let Some((gap, preceding_fault)) = report.longest_gap {
         let gap = millis(gap);
         printout = printout
-            .row("longest time without a write", format!("{gap} ms after {after} had ended"))
+            .row(
+                "longest time without a write",
+                format!("{gap} ms after {preceding_fault} had ended"),
+            )
             .json("longest_gap_ms", gap)
-            .json("longest_gap_after", after.name());
+            .json("longest_gap_after", preceding_fault.name());
     }
 
     let artifacts = if plan.keep { "data and logs" } else { "history and logs" };

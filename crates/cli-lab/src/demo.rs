@@ -133,7 +133,12 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
 
     let recorder = Recorder::default();
     let names = (0..cluster.len()).map(|node| cluster.name(node).to_owned()).collect();
-    let watch = tokio::spawn(watch(Arc::clone(view), recorder.clone(), names, cluster.pinned()?));
+    let view_task = tokio::spawn(update_view(
+        Arc::clone(view),
+        recorder.clone(),
+        names,
+        cluster.pinned_clients()?,
+    ));
 
     let plan = Plan {
         seed,
@@ -149,7 +154,7 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
     })
     .await;
 
-    watch.abort();
+    view_task.abort();
     view.lock().finish();
 
     let drill = drill?;
@@ -161,7 +166,7 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
 }
 
 /// Polls the nodes' status and updates the progress display, until the task is aborted.
-async fn watch(
+async fn update_view(
     view: Arc<Mutex<View>>,
     recorder: Recorder,
     names: Vec<String>,

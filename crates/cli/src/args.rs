@@ -239,17 +239,21 @@ mod tests {
 
     #[test]
     fn time_flags_accept_the_same_formats() {
-        let revoke = "jeton revoke --jti a --client web --expires-at";
-        let seen = "jeton record seen-once dpop --issuer web --id a --expires-at";
+        let revoke_line = "jeton revoke --jti a --client web --expires-at";
+        let seen_once_line = "jeton record seen-once dpop --issuer web --id a --expires-at";
         for time in ["1800000000", "1800000000000", "2027-01-15T08:00:00Z"] {
-            let Command::Revoke(revoke) = parse(&format!("{revoke} {time}")).unwrap().command
+            let Command::Revoke(revoke) = parse(&format!("{revoke_line} {time}")).unwrap().command
             else {
                 panic!("expected the revoke command")
             };
-            let Command::Record(record) = parse(&format!("{seen} {time}")).unwrap().command else {
+            let Command::Record(record) =
+                parse(&format!("{seen_once_line} {time}")).unwrap().command
+            else {
                 panic!("expected the record command")
             };
-            let record::RecordCommand::SeenOnce(seen) = record.command else { panic!("expected seen-once") };
+            let record::RecordCommand::SeenOnce(seen) = record.command else {
+                panic!("expected seen-once")
+            };
 
             assert_eq!(revoke.expires_at, Some(seen.expires_at), "{time}");
             assert_eq!(seen.expires_at.0, 1_800_000_000_000, "{time}");

@@ -57,8 +57,10 @@ pub async fn confirm(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
         }) => Some(node_removal_warning(connection, *node).await?),
         Command::Revoke(args) => revocation_warning(args).await?,
         Command::Suspend(args) if args.what.affects_many_users() => {
-            let cut = args.what.client.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_client);
-            let (_, affected) = count_logins(&args.connection, &args.tenant.tenant, &cut).await?;
+            let criteria =
+                args.what.client.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_client);
+            let (_, affected) =
+                count_logins(&args.connection, &args.tenant.tenant, &criteria).await?;
             let target = args.what.client.as_ref().map(|client| format!("the client {client}"));
             Some(format!(
                 "This suspends {} until you run jeton resume. It prevents new logins, and \
@@ -68,7 +70,8 @@ pub async fn confirm(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
         }
         Command::Resume(args) if args.log_out && args.what.affects_many_users() => {
             let (_, affected) =
-                count_logins(&args.connection, &args.tenant.tenant, &args.what.to_cut()).await?;
+                count_logins(&args.connection, &args.tenant.tenant, &args.what.to_criteria())
+                    .await?;
             Some(format!("This ends {affected} before it resumes. It can't be undone."))
         }
         Command::Subject(ClusterScoped {
@@ -99,11 +102,15 @@ fn prompt(question: &str) -> Result<String> {
 
 /// Counts the logins that match `criteria`. Returns the count, or `u64::MAX` if the cluster is too
 /// busy to count, and a description that also names the tenant and the cluster.
-async fn count_logins(connection: &Connection, tenant: &str, cut: &Cut) -> Result<(u64, String)> {
+async fn count_logins(
+    connection: &Connection,
+    tenant: &str,
+    criteria: &Cut,
+) -> Result<(u64, String)> {
     let tenant_client = connect::client(connection).await?.tenant(tenant)?;
     let (logins, description) =
-        match tenant_client.count_all_matching(cut, connection.timeout).await {
-            Ok(found) => (found.families + found.sessions, revoke::describe_matches(&found)),
+        match tenant_client.count_all_matching(criteria, connection.timeout).await {
+            Ok(counts) => (counts.families + counts.sessions, revoke::describe_matches(&counts)),
             // A cluster that is too busy to count may still accept the actual command, so prompt
             // without a count instead of failing.
             Err(Error::DeadlineExceeded { .. } | Error::RateLimited { .. }) => {
@@ -132,11 +139,12 @@ async fn revocation_warning(args: &RevokeArgs) -> Result<Option<String>> {
     }
 
     revoke::validate_criteria(criteria)?;
-    let (found, description) =
-        count_logins(&args.connection, &args.tenant.tenant, &revoke::build_cut(args)).await?;
+    let (login_count, description) =
+        count_logins(&args.connection, &args.tenant.tenant, &revoke::build_revocation(args))
+            .await?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let mut sentences = revoke::exceptions::collect_warnings(&tenant, args).await;
-    if criteria.is_narrow() && found < CONFIRMATION_THRESHOLD && sentences.is_empty() {
+    if criteria.is_narrow() && login_count < CONFIRMATION_THRESHOLD && sentences.is_empty() {
         return Ok(None);
     }
 
@@ -155,18 +163,18 @@ async fn node_removal_warning(connection: &Connection, node: u64) -> Result<Stri
         return Ok(format!("jeton status lists no node {node}. A removal can't be undone."));
     };
 
-    let voters =
+    let remaining_voters =
         status.members.iter().filter(|member| member.voter && member.node_id != node).count();
-    let margin = match voters.saturating_sub(1) / 2 {
+    let fault_tolerance = match remaining_voters.saturating_sub(1) / 2 {
         0 => "the cluster stops if one fails".to_owned(),
-        spare => format!("the cluster survives the loss of {spare}"),
+        tolerated_failures => format!("the cluster survives the loss of {tolerated_failures}"),
     };
 
     Ok(format!(
-        "This removes node {node} at {} from its cluster. With {} left, {margin}. It can't be \
-         undone.",
+        "This removes node {node} at {} from its cluster. With {} left, {fault_tolerance}. \
+         It can't be undone.",
         removed.client_address,
-        format_count(voters as u64, "voter")
+        format_count(remaining_voters as u64, "voter")
     ))
 }
 

@@ -76,8 +76,8 @@ pub fn main() -> ExitCode {
         }
     };
 
-    let prepared = precedence::apply(&root, &mut arguments);
-    if let Err(error) = prepared.and_then(|()| environment::check(&root, &arguments)) {
+    let precedence_result = precedence::apply(&root, &mut arguments);
+    if let Err(error) = precedence_result.and_then(|()| environment::check(&root, &arguments)) {
         return usage_exit_code(print_error(&error, format));
     }
 

@@ -53,17 +53,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     if successors.iter().any(|successor| *successor != successors[0]) {
         return Err("the callers hold different successors".into());
     }
-    let head = &successors[0];
+    let newest_token = &successors[0];
 
-    match tenant.validate(head, Check::new().client("web"), CALL_TIMEOUT).await? {
+    match tenant.validate(newest_token, Check::new().client("web"), CALL_TIMEOUT).await? {
         Validation::Active(read) => println!("valid, for {}", read.value.subject),
         Validation::Refused(refusal) => return Err(format!("not valid: {refusal:?}").into()),
     }
 
-    let revoked = tenant.revoke_token(head, "web", CALL_TIMEOUT).await?;
+    let revoked = tenant.revoke_token(newest_token, "web", CALL_TIMEOUT).await?;
     println!("revoked at position {}", revoked.position);
-    match tenant.rotate(head, RotateContext::new("web"), CALL_TIMEOUT).await? {
-        Rotation::Refused(Refusal::Revoked(by)) if by.cause == RevocationCause::Token => {
+    match tenant.rotate(newest_token, RotateContext::new("web"), CALL_TIMEOUT).await? {
+        Rotation::Refused(Refusal::Revoked(revocation))
+            if revocation.cause == RevocationCause::Token =>
+        {
             println!("the revoked token is refused");
         }
         other => return Err(format!("not expected: {other:?}").into()),

@@ -41,7 +41,7 @@ impl Upstream {
 }
 
 /// Connects one client for each simulated process, and returns their tenant handles.
-async fn tenants() -> Result<Vec<Tenant>, Box<dyn std::error::Error>> {
+async fn connect_processes() -> Result<Vec<Tenant>, Box<dyn std::error::Error>> {
     let endpoints = std::env::var("JETON_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:7401".into());
     let mut tenants = Vec::new();
     for process in 0..PROCESSES {
@@ -71,7 +71,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("uncoordinated: {REQUESTS} refreshes upstream, {failed} users are signed out");
 
     // With a single flight, one request refreshes, and the other requests receive its result.
-    let tenants = tenants().await?;
+    let tenants = connect_processes().await?;
     let upstream = Arc::new(Upstream::default());
     let session = format!("refresh/session-{}", std::process::id());
     let requests = (0..REQUESTS).map(|request| {

@@ -295,7 +295,7 @@ impl Admin {
         deadline: impl Into<Deadline>,
         build: impl Fn(AttemptTiming) -> M + Send + Sync + 'a,
     ) -> CallFuture<'a, M::Response> {
-        let build = Box::new(move |stamp| build(stamp).encode_to_vec().into());
+        let build = Box::new(move |timing| build(timing).encode_to_vec().into());
         self.send::<M>(Target::Any, policy, deadline.into(), build)
     }
 

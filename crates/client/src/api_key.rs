@@ -34,12 +34,13 @@ impl ApiKey {
     pub fn new(text: &str) -> Result<Self, NoApiKey> {
         // U+FEFF is the byte order mark that some editors put at the start of a file.
         let text = text.trim_start_matches('\u{feff}').trim().trim_matches(['"', '\'', '`']);
-        let bearer = text.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer "));
-        let text = if bearer { text[7..].trim() } else { text };
+        let has_bearer_prefix =
+            text.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer "));
+        let text = if has_bearer_prefix { text[7..].trim() } else { text };
 
         let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-        let rest = text.strip_prefix(PREFIX).ok_or(NoApiKey)?;
-        if !rest.is_empty() && rest.len() <= 240 && rest.chars().all(is_valid_char) {
+        let secret = text.strip_prefix(PREFIX).ok_or(NoApiKey)?;
+        if !secret.is_empty() && secret.len() <= 240 && secret.chars().all(is_valid_char) {
             Ok(Self(Zeroizing::new(text.to_owned())))
         } else {
             Err(NoApiKey)

@@ -143,10 +143,10 @@ impl Client {
     ) -> CallFuture<'a, Bytes> {
         Box::pin(async move {
             let attempt = |node: Arc<Node>, attempt: Attempt| {
-                let stamp = attempt.timing();
-                let message = encode(stamp);
+                let timing = attempt.timing();
+                let message = encode(timing);
                 async move {
-                    unary::call_raw(&node.channel, path, message, stamp.remaining, attempt).await
+                    unary::call_raw(&node.channel, path, message, timing.remaining, attempt).await
                 }
             };
 
@@ -174,21 +174,21 @@ impl Client {
         F: Fn(Arc<Node>, Attempt) -> A,
         A: Future<Output = Result<T, CallError>>,
     {
-        let mut retry = RetryState::new(self.config(), policy, attempt_timeout, deadline.0);
+        let mut retry_state = RetryState::new(self.config(), policy, attempt_timeout, deadline.0);
         let started_at = Instant::now();
         let mut now = started_at;
         let mut redirect = self.router.initial_endpoint(target);
 
         loop {
-            let times = Attempt { started_at, deadline: retry.start_attempt(now) };
-            let connected = match redirect.take() {
-                Some(leader) => self.router.node_at(&leader, times.deadline).await,
-                None => self.router.node(times.deadline).await,
+            let current_attempt = Attempt { started_at, deadline: retry_state.start_attempt(now) };
+            let connection = match redirect.take() {
+                Some(leader) => self.router.node_at(&leader, current_attempt.deadline).await,
+                None => self.router.node(current_attempt.deadline).await,
             };
 
-            let (node, result) = match connected {
+            let (node, result) = match connection {
                 Ok(node) => {
-                    let result = attempt(Arc::clone(&node), times).await;
+                    let result = attempt(Arc::clone(&node), current_attempt).await;
                     (Some(node), result)
                 }
                 Err(reason) => (None, Err(CallError::NotSent(reason.into()))),
@@ -201,7 +201,7 @@ impl Client {
 
             tracing::debug!(?error, "an attempt failed");
             let (leader, delay) =
-                self.prepare_retry(&mut retry, error, node.as_ref(), deadline).await?;
+                self.prepare_retry(&mut retry_state, error, node.as_ref(), deadline).await?;
             redirect = leader;
             tokio::time::sleep(delay).await;
             now = Instant::now();
@@ -212,23 +212,23 @@ impl Client {
     /// address if the call is redirected, and the delay before the next attempt.
     async fn prepare_retry(
         &self,
-        retry: &mut RetryState<'_>,
+        retry_state: &mut RetryState<'_>,
         error: CallError,
         node: Option<&Arc<Node>>,
         deadline: Deadline,
     ) -> Result<(Option<Arc<str>>, Duration), Error> {
         let reason = error.to_string();
-        let decision = retry.decide_retry(error, Instant::now());
+        let decision = retry_state.decide_retry(error, Instant::now());
 
         // If the node has reported the leader's address, and the client may use it, retry there.
-        if let (Some(hop), Some(node)) = (decision.redirect, node)
-            && let Some(leader) = self.router.follow_hint(&hop.address, node, deadline.0).await
+        if let (Some(redirect), Some(node)) = (decision.redirect, node)
+            && let Some(leader) = self.router.follow_hint(&redirect.address, node, deadline.0).await
         {
-            retry.record_redirect();
-            if hop.fail_over {
+            retry_state.record_redirect();
+            if redirect.fail_over {
                 self.router.fail_over(node, &reason);
             }
-            return Ok((Some(leader), hop.delay));
+            return Ok((Some(leader), redirect.delay));
         }
 
         if let Some(node) = node.filter(|_| decision.fail_over) {

@@ -121,8 +121,8 @@ impl Config {
         let mut violations = Vec::new();
 
         // An `https://` endpoint turns on TLS with the default settings.
-        let secure = |endpoint: &String| endpoint.starts_with("https://");
-        if self.tls.is_none() && self.endpoints.iter().any(secure) {
+        let is_https = |endpoint: &String| endpoint.starts_with("https://");
+        if self.tls.is_none() && self.endpoints.iter().any(is_https) {
             self.tls = Some(Tls::new());
         }
         if let Some(tls) = &self.tls {
@@ -142,10 +142,10 @@ impl Config {
             violations.push(Violation::new("endpoints", problem));
         }
         for (index, endpoint) in self.endpoints.iter_mut().enumerate() {
-            let plain = self.tls.is_some() && endpoint.starts_with("http://");
+            let conflicts_with_tls = self.tls.is_some() && endpoint.starts_with("http://");
             let field = format!("endpoints[{index}]");
-            match uri(endpoint) {
-                Ok(_) if plain => {
+            match endpoint_uri(endpoint) {
+                Ok(_) if conflicts_with_tls => {
                     let problem = "has the scheme http, but TLS is on: write https, or host:port";
                     violations.push(Violation::new(&field, problem));
                 }
@@ -244,7 +244,7 @@ crate::debug::redacted_debug!(Config:
 
 /// Normalizes `host:port`, `http://host:port` or `https://host:port` to an `http://` URI. The
 /// configuration, not this scheme, determines whether the channel uses TLS.
-pub(crate) fn uri(endpoint: &str) -> Result<String, String> {
+pub(crate) fn endpoint_uri(endpoint: &str) -> Result<String, String> {
     let authority = match endpoint.split_once("://") {
         Some(("http" | "https", authority)) => authority.trim_end_matches('/'),
         Some((scheme, _)) => {
@@ -271,15 +271,15 @@ mod tests {
 
     #[test]
     fn addresses_become_uris() {
-        assert_eq!(uri("127.0.0.1:7401").as_deref(), Ok("http://127.0.0.1:7401"));
-        assert_eq!(uri("http://node-1:7401/").as_deref(), Ok("http://node-1:7401"));
-        assert_eq!(uri("https://node-1:7401").as_deref(), Ok("http://node-1:7401"));
-        assert_eq!(uri("[::1]:7401").as_deref(), Ok("http://[::1]:7401"));
+        assert_eq!(endpoint_uri("127.0.0.1:7401").as_deref(), Ok("http://127.0.0.1:7401"));
+        assert_eq!(endpoint_uri("http://node-1:7401/").as_deref(), Ok("http://node-1:7401"));
+        assert_eq!(endpoint_uri("https://node-1:7401").as_deref(), Ok("http://node-1:7401"));
+        assert_eq!(endpoint_uri("[::1]:7401").as_deref(), Ok("http://[::1]:7401"));
     }
 
     #[test]
     fn ipv6_address_without_brackets_gets_a_suggestion() {
-        assert!(uri("::1:7401").unwrap_err().ends_with("write [::1]:7401"));
+        assert!(endpoint_uri("::1:7401").unwrap_err().ends_with("write [::1]:7401"));
     }
 
     #[test]

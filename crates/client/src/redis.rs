@@ -18,9 +18,9 @@ use tokio::time::timeout;
 use tonic::codegen::Service as _;
 use tonic::transport::Uri;
 
-use crate::config::{Config, uri};
+use crate::config::{Config, endpoint_uri};
 use crate::tls::Tls;
-use crate::transport::node::dial;
+use crate::transport::node::select_dialer;
 
 /// The maximum length of a reply line. Error replies are the longest.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
@@ -48,8 +48,9 @@ impl RedisConnection {
             Some(tls) => Dialer::servers(tls.build().map_err(io::Error::other)?),
             None => Dialer::plain(),
         };
-        let address = uri(address).and_then(|uri| uri.parse::<Uri>().map_err(|e| e.to_string()));
-        Self::open(dial, address.map_err(invalid)?).await
+        let address =
+            endpoint_uri(address).and_then(|uri| uri.parse::<Uri>().map_err(|e| e.to_string()));
+        Self::open(dial, address.map_err(invalid_input)?).await
     }
 
     /// Connects to the first node that responds, and authenticates to access the Redis keys of
@@ -59,12 +60,12 @@ impl RedisConnection {
     /// Fails if no node responds, or authentication is refused.
     pub async fn log_in(config: &Config, tenant: &TenantId) -> io::Result<Self> {
         let config = config.clone().validate().map_err(io::Error::other)?;
-        let key = config.key.key().map_err(invalid)?;
+        let key = config.key.key().map_err(invalid_input)?;
 
-        let mut last_error = invalid("no endpoint was given");
+        let mut last_error = invalid_input("no endpoint was given");
         for endpoint in &config.endpoints {
-            let address = endpoint.parse::<Uri>().map_err(invalid)?;
-            let dial = dial(&address, &config, key.is_some()).map_err(invalid)?;
+            let address = endpoint.parse::<Uri>().map_err(invalid_input)?;
+            let dial = select_dialer(&address, &config, key.is_some()).map_err(invalid_input)?;
             let opened = timeout(config.connect_timeout, Self::open(dial, address)).await;
             let mut connection = match opened.map_err(io::Error::from).flatten() {
                 Ok(connection) => connection,
@@ -111,11 +112,11 @@ impl RedisConnection {
         }
 
         let Self { reader, writer } = self;
-        let sending = async {
+        let send_commands = async {
             writer.write_all(&bytes).await?;
             writer.flush().await
         };
-        let receiving = async {
+        let receive_replies = async {
             let mut replies = Vec::with_capacity(commands.len());
             for _ in commands {
                 replies.push(read_reply(reader, 0).await?);
@@ -124,11 +125,11 @@ impl RedisConnection {
         };
 
         // Read and write concurrently, or full socket buffers could cause a deadlock.
-        tokio::try_join!(sending, receiving).map(|((), replies)| replies)
+        tokio::try_join!(send_commands, receive_replies).map(|((), replies)| replies)
     }
 }
 
-fn invalid(message: impl ToString) -> io::Error {
+fn invalid_input(message: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, message.to_string())
 }
 
@@ -155,11 +156,11 @@ fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<Red
             ":" => RedisAnswer::Int(number()?),
             "$" => match usize::try_from(number()?) {
                 Err(_) => RedisAnswer::Nil,
-                Ok(bytes) if bytes <= TEXT_BYTES_MAX => {
+                Ok(len) if len <= TEXT_BYTES_MAX => {
                     // Also read the CRLF that follows the string.
-                    let mut text = vec![0; bytes + 2];
+                    let mut text = vec![0; len + 2];
                     reader.read_exact(&mut text).await?;
-                    text.truncate(bytes);
+                    text.truncate(len);
                     RedisAnswer::Text(text.into())
                 }
                 Ok(_) => return Err(protocol_error()),

@@ -21,7 +21,7 @@ use crate::builder::setters;
 pub struct Tls {
     files: Files,
     server_name: Option<String>,
-    oldest: Oldest,
+    min_version: Oldest,
 }
 
 impl Tls {
@@ -40,7 +40,7 @@ impl Tls {
             return Err("has a certificate or a key, and needs both".to_owned());
         }
 
-        let tls = ClientTls::new(self.files, self.server_name).oldest(self.oldest);
+        let tls = ClientTls::new(self.files, self.server_name).oldest(self.min_version);
         tls.check().map_err(|error| error_chain(&error))?;
         Ok(Arc::new(tls))
     }
@@ -61,5 +61,5 @@ setters!(self: Tls {
     pub fn server_name(name: impl Into<String>) => self.server_name = Some(name.into());
 
     /// Allows TLS 1.2 for nodes that support no later version.
-    pub fn or_1_2() => self.oldest = Oldest::V1_2;
+    pub fn or_1_2() => self.min_version = Oldest::V1_2;
 });

@@ -29,7 +29,7 @@ use crate::client::Deadline;
 use crate::client::tenant::Tenant;
 use crate::error::Error;
 use crate::operations::watch::{Begin, Notice};
-use marks::Marks;
+use marks::RevocationIndex;
 
 /// The interval at which the view removes expired revocations from its index.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
@@ -97,26 +97,26 @@ impl Verdict {
 /// An in-memory copy of a tenant's revocations, for checking access tokens without a request. A
 /// background task updates the view until it is dropped. See [`Tenant::view`].
 pub struct RevocationView {
-    shared: Arc<Shared>,
+    shared: Arc<SharedViewState>,
     tenant: Tenant,
     options: ViewOptions,
     task: AbortHandle,
 }
 
-struct Shared {
-    marks: ArcSwap<Marks>,
+struct SharedViewState {
+    marks: ArcSwap<RevocationIndex>,
     clock: fn() -> Duration,
     /// The send time of the latest acknowledged heartbeat, in nanoseconds on `clock`. One is added
     /// to the time, so that 0 can mean that no heartbeat has been acknowledged.
     confirmed_at_ns: AtomicU64,
-    received: watch::Sender<Position>,
+    received_position: watch::Sender<Position>,
     /// Passes the watcher's errors to [`RevocationView::fresh`], until the view has loaded for the
     /// first time.
     errors: broadcast::Sender<Error>,
 }
 
-impl Shared {
-    fn replace(&self, marks: Option<Marks>) {
+impl SharedViewState {
+    fn replace(&self, marks: Option<RevocationIndex>) {
         if let Some(marks) = marks {
             self.marks.store(Arc::new(marks));
         }
@@ -137,11 +137,11 @@ impl Tenant {
     /// [`Error::Entropy`] if no random key can be generated.
     pub fn view(&self, options: ViewOptions) -> Result<RevocationView, Error> {
         let seed = u64::from_le_bytes(self.client.random()?);
-        let shared = Arc::new(Shared {
-            marks: ArcSwap::from_pointee(Marks::new(seed)),
+        let shared = Arc::new(SharedViewState {
+            marks: ArcSwap::from_pointee(RevocationIndex::new(seed)),
             clock: self.client.config().clock,
             confirmed_at_ns: AtomicU64::new(0),
-            received: watch::Sender::new(Position(0)),
+            received_position: watch::Sender::new(Position(0)),
             errors: broadcast::Sender::new(16),
         });
 
@@ -158,13 +158,18 @@ impl Drop for RevocationView {
 }
 
 /// Applies the watcher's notices to the view, until the task is aborted.
-async fn run_updates(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, seed: u64) {
+async fn run_updates(
+    tenant: Tenant,
+    shared: Arc<SharedViewState>,
+    options: ViewOptions,
+    seed: u64,
+) {
     let mut watcher = tenant.watch(Begin::Snapshot, options.probe_every, options.silence_max);
     let mut prune_at = Instant::now() + PRUNE_INTERVAL;
     loop {
         let position = match watcher.receive().await {
             Ok(Notice::Snapshot { entries, place }) => {
-                shared.marks.store(Arc::new(Marks::from_snapshot(seed, &entries)));
+                shared.marks.store(Arc::new(RevocationIndex::from_snapshot(seed, &entries)));
                 place.position
             }
             Ok(Notice::Changed(entry)) => {
@@ -200,7 +205,7 @@ async fn run_updates(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, 
         };
 
         // Notify even if the position is unchanged: tasks that wait for freshness must check again.
-        shared.received.send_replace(position);
+        shared.received_position.send_replace(position);
     }
 }
 
@@ -221,9 +226,9 @@ impl RevocationView {
 
         // The absence of a revocation proves nothing if the token predates the retained history, an
         // id is invalid, or a `jti` lacks the client that is needed to look it up.
-        let names = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
+        let ids = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
         let lacks_client = claims.jti.is_some() && claims.client.is_none();
-        if lacks_client || !marks.covers(claims) || !names.into_iter().flatten().all(is_valid_id) {
+        if lacks_client || !marks.covers(claims) || !ids.into_iter().flatten().all(is_valid_id) {
             return Verdict::Stale(self.staleness());
         }
 
@@ -270,7 +275,7 @@ impl RevocationView {
     /// Returns the position up to which the view has received all events.
     #[must_use]
     pub fn position(&self) -> Position {
-        *self.shared.received.borrow()
+        *self.shared.received_position.borrow()
     }
 
     /// Returns the number of revocations in the view.
@@ -301,14 +306,14 @@ impl RevocationView {
         position: Position,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let mut received = self.shared.received.subscribe();
+        let mut received = self.shared.received_position.subscribe();
         let mut errors = self.shared.errors.subscribe();
 
         let is_fresh = |received: &Position| {
             // After a new snapshot, the view can't accept tokens until a heartbeat response has
             // reported the start of the retained history.
-            let has_horizon = self.shared.marks.load().covers(&Claims::default());
-            let age = self.staleness().filter(|_| has_horizon);
+            let knows_history_start = self.shared.marks.load().covers(&Claims::default());
+            let age = self.staleness().filter(|_| knows_history_start);
             *received >= position && age.is_some_and(|age| age <= self.options.max_staleness)
         };
 
@@ -328,8 +333,10 @@ impl RevocationView {
 
 /// Returns whether `text` is a valid id. Printable ASCII takes a fast path.
 fn is_valid_id(text: &str) -> bool {
-    let is_plain = text.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
-    (1..=ID_BYTES_MAX).contains(&text.len()) && (is_plain || !text.contains(char::is_control))
+    let is_printable_ascii =
+        text.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
+    (1..=ID_BYTES_MAX).contains(&text.len())
+        && (is_printable_ascii || !text.contains(char::is_control))
 }
 
 impl std::fmt::Debug for RevocationView {

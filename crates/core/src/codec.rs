@@ -272,11 +272,12 @@ pub(crate) fn read_rows<N, T: DeserializeOwned>(
 /// have added to the row. They are omitted if all of them have their default values.
 pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>(
     row: &T,
-    later: &L,
+    added_fields: &L,
     is_compact: bool,
 ) -> Vec<u8> {
-    let encoded = if *later == L::default() { Vec::new() } else { encode(later) };
-    let form = match encoded.first() {
+    let encoded_additions =
+        if *added_fields == L::default() { Vec::new() } else { encode(added_fields) };
+    let form = match encoded_additions.first() {
         _ if is_compact => COMPACT_FORM,
         None => Form::First as u8,
         Some(form) => (Form::Extended as u8).max(*form),
@@ -289,9 +290,9 @@ pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>
 
     // Form 2 stores the added fields in the plain layout. Forms 3 and 4 store their serde encoding.
     if form == Form::Extended as u8 {
-        later.write(&mut writer)
+        added_fields.write(&mut writer)
     } else {
-        writer.bytes.extend_from_slice(&encoded)
+        writer.bytes.extend_from_slice(&encoded_additions)
     }
     writer.bytes
 }
@@ -312,12 +313,12 @@ pub(crate) fn decode_plain<T: Plain, L: Plain + DeserializeOwned + Default>(
             COMPACT_FORM => Form::Counted,
             _ => Form::from_number(found).ok_or(DecodeError::Format { found })?,
         };
-        let later = match form {
+        let added_fields = match form {
             Form::First => L::default(),
             Form::Extended => L::read(&mut reader).map_err(DecodeError::Plain)?,
             Form::Counted => decode(std::mem::take(&mut reader.rest), limits::ROW_BYTES_MAX)?,
         };
-        reject_trailing((row, later), reader.rest.len())
+        reject_trailing((row, added_fields), reader.rest.len())
     };
 
     read().map_err(|error| TablesError(Box::new(error)))

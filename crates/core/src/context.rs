@@ -65,7 +65,7 @@ impl Context<'_> {
 impl Context<'_> {
     /// Writes a row. `old` is its current value, which the caller has already read.
     pub(crate) fn put(&mut self, key: Vec<u8>, old: Option<&Bytes>, value: Vec<u8>) {
-        self.check_old(&key, old);
+        self.debug_assert_old_value(&key, old);
         self.tables.spend(Work::rows(1) + Work::written(key.len() + value.len()));
 
         if let Some(old) = old {
@@ -77,7 +77,7 @@ impl Context<'_> {
 
     /// Removes a row. `old` is its current value.
     pub(crate) fn delete(&mut self, key: &[u8], old: &Bytes) {
-        self.check_old(key, Some(old));
+        self.debug_assert_old_value(key, Some(old));
         self.tables.spend(Work::rows(1));
         *self.rows_digest = self.rows_digest.wrapping_sub(row_digest(key, old));
         self.tables.delete(key);
@@ -105,7 +105,7 @@ impl Context<'_> {
 
     /// Asserts in debug builds that `old` equals the stored value of the row. If it didn't, the
     /// digest of all rows would become incorrect.
-    fn check_old(&self, key: &[u8], old: Option<&Bytes>) {
+    fn debug_assert_old_value(&self, key: &[u8], old: Option<&Bytes>) {
         if cfg!(debug_assertions)
             && let Ok(stored) = unmetered(self.tables, |tables| tables.get(key))
         {

@@ -68,14 +68,14 @@ pub(crate) fn is_open(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<bool
 /// the sweep marks it.
 pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResult<Box<FamilyRow>> {
     let mut row = Box::new(FamilyRow::decode(bytes)?);
-    row.check();
+    row.assert_invariants();
 
     if row.dead.is_none()
         && !tenant.active_predicates.is_empty()
-        && let Some(by) =
+        && let Some(revocation) =
             predicate::find_active_match(tenant, &row.matched_fields(), &row.roots(family))
     {
-        row.mark_revoked(by);
+        row.mark_revoked(revocation);
     }
     Ok(row)
 }
@@ -90,8 +90,8 @@ pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<
         return Ok(None);
     }
 
-    let direct = row.dead.clone().or(row.suspended.clone().map(Suspended::by));
-    let revoked = roots::earliest(direct, roots::revoked_by(rows, &row.roots(family))?);
+    let direct_revocation = row.dead.clone().or(row.suspended.clone().map(Suspended::by));
+    let revoked = roots::earliest(direct_revocation, roots::revoked_by(rows, &row.roots(family))?);
     Ok(Some(LoadedFamily { key, bytes, row, revoked }))
 }
 

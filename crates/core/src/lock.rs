@@ -115,9 +115,10 @@ mod tests {
 
         // The second entry granted the lock at lease time 10, so the lease expires at 1,010.
         let fence = Fence::from(Position::new(0, LogIndex(2), 0));
-        let held = |fence, now| is_held(&tables, &tenant, &lock, fence, LeaseMs(now)).unwrap();
-        assert!(held(fence, 10) && held(fence, 1_009));
-        assert!(!held(fence, 1_010), "the lease must have expired");
-        assert!(!held(Fence(fence.0 - 1), 10) && !held(Fence(fence.0 + 1), 10));
+        let is_held_at =
+            |fence, now| is_held(&tables, &tenant, &lock, fence, LeaseMs(now)).unwrap();
+        assert!(is_held_at(fence, 10) && is_held_at(fence, 1_009));
+        assert!(!is_held_at(fence, 1_010), "the lease must have expired");
+        assert!(!is_held_at(Fence(fence.0 - 1), 10) && !is_held_at(Fence(fence.0 + 1), 10));
     }
 }

@@ -118,17 +118,21 @@ impl Machine {
         level.check_supported(self.supported_level)?;
         self.level = Some(level);
 
-        let first = Position::new(self.meta.base, index, 0);
+        let first_position = Position::new(self.meta.base, index, 0);
         let is_initial = self.meta.position == Position::default();
-        assert!(is_initial || first > self.meta.position, "entry {} was applied before", index.0);
+        assert!(
+            is_initial || first_position > self.meta.position,
+            "entry {} was applied before",
+            index.0
+        );
 
         // Advance both clocks before the first command, and record a clock jump or an outage.
         self.meta.lease_clock = self.meta.lease_clock.plus(entry.lease_advance);
-        self.meta.position = first;
+        self.meta.position = first_position;
         let mut ctx = self.ctx(tables, replies);
-        let previous = ctx.now;
+        let previous_time = ctx.now;
         clock::advance(&mut ctx, entry.stamp.min(CLOCK_MAX))?;
-        outages::record_gap(&mut ctx, previous)?;
+        outages::record_gap(&mut ctx, previous_time)?;
         self.meta.clock = ctx.now;
 
         let has_budgets = level >= Level::OF_BUDGETS;
@@ -138,8 +142,8 @@ impl Machine {
                 break;
             }
 
-            let max = if has_budgets { command.operation.budget() } else { Work::UNLIMITED };
-            let budget = Budget::new(max);
+            let work_max = if has_budgets { command.operation.budget() } else { Work::UNLIMITED };
+            let budget = Budget::new(work_max);
             let reply = if offset < limits::BATCH_COMMANDS_MAX {
                 self.meta.position = Position::new(self.meta.base, index, offset);
                 replies.begin_command(offset);
@@ -246,16 +250,16 @@ fn apply_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> 
 
 /// Raises the cluster's level. Starts to build the index by subject if the new level introduces it.
 fn raise_level(ctx: &mut Context<'_>, level: Level) -> Outcome {
-    let before = ctx.level;
+    let old_level = ctx.level;
     let done = level::raise(ctx, level)?;
-    personal_data::backfill::begin(ctx, before)?;
+    personal_data::backfill::begin(ctx, old_level)?;
     Ok(done)
 }
 
 /// Applies a tenant's write command. Validates the request id, and returns the cached reply if the
 /// request is a retry. Otherwise runs the operation's rule, and caches its reply.
 fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
-    let (name, id) = match admission::check_mutation(command) {
+    let (request_name, id) = match admission::check_mutation(command) {
         Ok(admitted) => admitted,
         Err(refusal) => return Ok(ctx.reply(Err(refusal))),
     };
@@ -264,7 +268,7 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     // A restore loses the reply cache. A request that was first sent before the restore may already
     // have been applied, so applying it now could repeat its effect.
     let restored = tenant.as_ref().and_then(|tenant| tenant.restored.as_ref());
-    if restored.is_some_and(|restored| ctx.now.minus(name.age) < restored.at) {
+    if restored.is_some_and(|restored| ctx.now.minus(request_name.age) < restored.at) {
         return Ok(ctx.reply(Err(Refusal::StaleRequest)));
     }
 
@@ -273,18 +277,18 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         // Rotations and touches bypass the reply cache, because the family's row identifies their
         // retries.
         (Operation::Rotate(command), Some(tenant)) => {
-            if request::is_rotation_before_jump(ctx, tenant, name, command)? {
+            if request::is_rotation_before_jump(ctx, tenant, request_name, command)? {
                 return Ok(ctx.reply(Err(Refusal::StaleRequest)));
             }
-            return rotate::rotate(ctx, tenant, name, command);
+            return rotate::rotate(ctx, tenant, request_name, command);
         }
         (Operation::Touch(command), Some(tenant)) => {
-            let outcome = touch::touch(ctx, tenant, name, command);
+            let outcome = touch::touch(ctx, tenant, request_name, command);
             return ctx.reply_from_outcome(outcome);
         }
         // An acquire manages its cached reply itself, because the reply changes when the wait ends.
         (Operation::Acquire(command), Some(_)) => {
-            return acquire::acquire(ctx, id, name, operation, command);
+            return acquire::acquire(ctx, id, request_name, operation, command);
         }
         // Every renewal is evaluated again, because a cached reply wouldn't reflect the lease's
         // current state.
@@ -296,8 +300,8 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         (_, None) => return Ok(ctx.reply(Err(Refusal::TenantUnknown))),
     }
 
-    let request = request::digest(operation);
-    let old = match request::find_reply(ctx, id, name, request)? {
+    let request_digest = request::digest(operation);
+    let old_cache_row = match request::find_reply(ctx, id, request_name, request_digest)? {
         ReplyLookup::Reply(reply) => return Ok(reply),
         ReplyLookup::Missing(old) => old,
     };
@@ -307,7 +311,7 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
             tenant_deletion::reuse_name(ctx, id, command)
         }
         (Operation::CreateTenant(command), _) => tenant::create(ctx, id, command),
-        (_, Some(tenant)) => apply_rule(ctx, tenant, name, operation),
+        (_, Some(tenant)) => apply_rule(ctx, tenant, request_name, operation),
         (_, None) => Err(Refusal::TenantUnknown.into()),
     };
     let reply = ctx.reply_from_outcome(outcome)?;
@@ -323,7 +327,15 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         }
     };
     if !skips_cache {
-        request::store_reply(ctx, id, name, request, operation, &reply, old.as_ref())?;
+        request::store_reply(
+            ctx,
+            id,
+            request_name,
+            request_digest,
+            operation,
+            &reply,
+            old_cache_row.as_ref(),
+        )?;
     }
     Ok(reply)
 }
@@ -332,7 +344,7 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
 fn apply_rule(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    name: RequestName,
+    request_name: RequestName,
     operation: &Operation,
 ) -> Outcome {
     let id = &tenant.id;
@@ -341,7 +353,7 @@ fn apply_rule(
         Operation::RotateTenantKey(command) => tenant::rotate_key(ctx, tenant, command),
         Operation::MarkKeyCompromised(command) => tenant::mark_compromised(ctx, tenant, command),
         Operation::CreateFamily(command) => create::create(ctx, tenant, command),
-        Operation::UpdateFamily(command) => update::update(ctx, tenant, name, command),
+        Operation::UpdateFamily(command) => update::update(ctx, tenant, request_name, command),
         Operation::RevokeFamily(command) => revoke::revoke_family(ctx, tenant, command),
         Operation::RevokeToken(command) => revoke::revoke_token(ctx, tenant, command),
         Operation::RevokeWhere(command) => revocation::revoke_where(ctx, tenant, command),
@@ -364,12 +376,12 @@ fn apply_rule(
         Operation::UpdateRecord(command) => record::update::update(ctx, tenant, command),
         Operation::LookUpRecord(command) => record::attempts::look_up(ctx, tenant, command),
         Operation::DeleteRecord(command) => record::delete::delete(ctx, tenant, command),
-        Operation::DeleteRecords(command) => record::delete::cut(ctx, id, command),
+        Operation::DeleteRecords(command) => record::delete::delete_by_index(ctx, id, command),
         Operation::CollectExpired(command) => record::collect::collect(ctx, tenant, command),
         Operation::Consume(command) => record::consume::consume(ctx, tenant, command),
         Operation::SeenOnce(command) => record::seen::seen_once(ctx, tenant, command),
-        Operation::Transact(command) => transact::transact(ctx, tenant, name, command),
-        Operation::RunKeys(command) => redis::run(ctx, tenant, name, command),
+        Operation::Transact(command) => transact::transact(ctx, tenant, request_name, command),
+        Operation::RunKeys(command) => redis::run(ctx, tenant, request_name, command),
         Operation::CreateTenant(_)
         | Operation::Rotate(_)
         | Operation::Touch(_)

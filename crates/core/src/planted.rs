@@ -84,7 +84,7 @@ faults! {
 }
 
 /// The number of the enabled fault, or `u8::MAX` if there is none.
-static PLANTED: AtomicU8 = AtomicU8::new(u8::MAX);
+static PLANTED_FAULT: AtomicU8 = AtomicU8::new(u8::MAX);
 
 impl Fault {
     /// Whether this build supports fault injection.
@@ -94,12 +94,12 @@ impl Fault {
     #[inline]
     #[must_use]
     pub fn is_planted(self) -> bool {
-        Self::CAN_BE_PLANTED && PLANTED.load(Ordering::Relaxed) == self as u8
+        Self::CAN_BE_PLANTED && PLANTED_FAULT.load(Ordering::Relaxed) == self as u8
     }
 
     /// Plants this fault in the whole process, instead of any other. Has no effect unless
     /// [`Self::CAN_BE_PLANTED`].
     pub fn plant(self) {
-        PLANTED.store(self as u8, Ordering::Relaxed);
+        PLANTED_FAULT.store(self as u8, Ordering::Relaxed);
     }
 }

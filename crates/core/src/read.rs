@@ -110,8 +110,8 @@ pub fn family(
     tenant: &TenantId,
     family: FamilyId,
 ) -> Result<FamilyView, Error> {
-    let decoded = Tenant::require(tables, tenant)?;
-    let rows = decoded.rows(tables, now);
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let rows = loaded_tenant.rows(tables, now);
     let loaded = family::load(rows, family)?;
     let loaded = loaded.filter(|loaded| loaded.liveness(now, now) != Liveness::Gone);
     Ok(family::view(family, loaded.ok_or(Refusal::NotFound)?, now))
@@ -128,8 +128,8 @@ pub fn past_family(
     tenant: &TenantId,
     family: FamilyId,
 ) -> Result<FamilyView, Error> {
-    let decoded = Tenant::require(tables, tenant)?;
-    let loaded = family::load(decoded.rows(tables, now), family)?.ok_or(Refusal::NotFound)?;
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let loaded = family::load(loaded_tenant.rows(tables, now), family)?.ok_or(Refusal::NotFound)?;
 
     let absolute = loaded.row.expires_at;
     let idle = loaded.row.idle_expires_at;
@@ -137,8 +137,8 @@ pub fn past_family(
     let view = family::view(family, loaded, now);
 
     // After the retention period, the view reports `NotFound`. Replace that with the actual cause.
-    let end = || revoked.map_or(Refusal::Expired { absolute, idle }, Refusal::Revoked);
-    let dead = view.dead.map(|dead| if dead == Refusal::NotFound { end() } else { dead });
+    let actual_cause = || revoked.map_or(Refusal::Expired { absolute, idle }, Refusal::Revoked);
+    let dead = view.dead.map(|dead| if dead == Refusal::NotFound { actual_cause() } else { dead });
     Ok(FamilyView { dead, ..view })
 }
 
@@ -166,8 +166,8 @@ pub fn family_by_token(
     tenant: &TenantId,
     token: &Presented,
 ) -> Result<FamilyView, Error> {
-    let decoded = Tenant::require(tables, tenant)?;
-    let rows = decoded.rows(tables, now);
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let rows = loaded_tenant.rows(tables, now);
     let (token, _) = opaque::resolve(rows, token)?.ok_or(Refusal::NotFound)?;
     family(tables, now, tenant, token.family)
 }
@@ -183,9 +183,9 @@ pub fn client_by_token(
     tenant: &TenantId,
     token: &Presented,
 ) -> Result<ClientId, Error> {
-    let decoded = Tenant::require(tables, tenant)?;
+    let loaded_tenant = Tenant::require(tables, tenant)?;
     // At time zero, no family is past its retention, so every stored row is found.
-    let found = opaque::resolve(decoded.rows(tables, UnixMs(0)), token)?;
+    let found = opaque::resolve(loaded_tenant.rows(tables, UnixMs(0)), token)?;
     Ok(found.ok_or(Refusal::NotFound)?.1.row.client)
 }
 
@@ -219,8 +219,8 @@ pub fn validate(
     client: Option<&ClientId>,
     binding: Option<&Binding>,
 ) -> Result<FamilyView, Error> {
-    let decoded = Tenant::require(tables, tenant)?;
-    let rows = decoded.rows(tables, now);
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let rows = loaded_tenant.rows(tables, now);
     let (token, loaded) = opaque::resolve(rows, token)?.ok_or(Refusal::NotFound)?;
     loaded.liveness(now, now).require_active()?;
 
@@ -253,8 +253,8 @@ pub fn record(
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let decoded = check_kind_readable(tables, tenant, kind)?;
-    let rows = decoded.rows(tables, now);
+    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let rows = loaded_tenant.rows(tables, now);
     Ok(view::get(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
 
@@ -270,8 +270,8 @@ pub fn record_to_delete(
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let decoded = check_kind_readable(tables, tenant, kind)?;
-    let rows = decoded.rows(tables, clock::certain_time(tables, now)?);
+    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let rows = loaded_tenant.rows(tables, clock::certain_time(tables, now)?);
     Ok(view::get_deletable(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
 
@@ -286,8 +286,8 @@ pub fn newest_record(
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let decoded = check_kind_readable(tables, tenant, kind)?;
-    let rows = decoded.rows(tables, now);
+    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let rows = loaded_tenant.rows(tables, now);
     Ok(view::newest(rows, kind, index, view::get)?.ok_or(Refusal::NotFound)?)
 }
 
@@ -302,8 +302,8 @@ pub fn newest_record_to_delete(
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let decoded = check_kind_readable(tables, tenant, kind)?;
-    let rows = decoded.rows(tables, clock::certain_time(tables, now)?);
+    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let rows = loaded_tenant.rows(tables, clock::certain_time(tables, now)?);
     Ok(view::newest(rows, kind, index, view::get_deletable)?.ok_or(Refusal::NotFound)?)
 }
 
@@ -321,9 +321,9 @@ pub fn records(
     after: Option<&KeyDigest>,
     rows_max: u32,
 ) -> Result<RecordPage, Error> {
-    let decoded = check_kind_readable(tables, tenant, kind)?;
+    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
     let rows_max = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
-    let rows = decoded.rows(tables, now);
+    let rows = loaded_tenant.rows(tables, now);
     Ok(view::page(rows, kind, index, after, rows_max, view::get)?)
 }
 
@@ -340,9 +340,9 @@ pub fn records_to_delete(
     after: Option<&KeyDigest>,
     rows_max: u32,
 ) -> Result<RecordPage, Error> {
-    let decoded = check_kind_readable(tables, tenant, kind)?;
+    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
     let rows_max = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
-    let rows = decoded.rows(tables, clock::certain_time(tables, now)?);
+    let rows = loaded_tenant.rows(tables, clock::certain_time(tables, now)?);
     Ok(view::page(rows, kind, index, after, rows_max, view::get_deletable)?)
 }
 
@@ -370,9 +370,9 @@ pub fn record_kinds(
     tables: &dyn ReadTables,
     tenant: &TenantId,
 ) -> Result<Vec<(RecordKind, RecordKindSettings, Option<bool>)>, TablesError> {
-    let all = keys::tenant_range(keys::kind::RECORD_KIND, tenant);
+    let range = keys::tenant_range(keys::kind::RECORD_KIND, tenant);
     let kinds: Vec<(RecordKind, kind::KindRow)> =
-        read_rows(tables, all, limits::RECORD_KINDS_MAX, keys::record::parse_kind)?;
+        read_rows(tables, range, limits::RECORD_KINDS_MAX, keys::record::parse_kind)?;
     Ok(kinds.into_iter().map(|(kind, row)| (kind, row.settings(), row.logins())).collect())
 }
 
@@ -383,12 +383,12 @@ fn check_kind_readable(
     tenant: &TenantId,
     kind: &RecordKind,
 ) -> Result<Tenant, Error> {
-    let decoded = Tenant::require(tables, tenant)?;
+    let loaded_tenant = Tenant::require(tables, tenant)?;
     if kind::settings(tables, tenant, kind)?.attempts.is_some() {
         let problem = "counts misses: use LookUpRecord, and name who asks";
         return Err(Refusal::invalid("kind", problem).into());
     }
-    Ok(decoded)
+    Ok(loaded_tenant)
 }
 
 /// Checks whether access tokens are still usable. The results have the order of `tokens`, which may
@@ -412,8 +412,8 @@ pub fn check_access(
         return Err(Refusal::invalid("client", problem).into());
     }
 
-    let decoded = Tenant::require(tables, tenant)?;
-    let rows = decoded.rows(tables, now);
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let rows = loaded_tenant.rows(tables, now);
     let results = tokens.iter().map(|claims| access::check_claims(&rows, &claims.as_claims()));
     Ok(results.collect::<Result<_, _>>()?)
 }
@@ -426,7 +426,7 @@ pub fn tenant(
     tables: &dyn ReadTables,
     tenant: &TenantId,
 ) -> Result<Option<TenantView>, TablesError> {
-    Ok(Tenant::load(tables, tenant)?.map(|decoded| decoded.row.view(decoded.id)))
+    Ok(Tenant::load(tables, tenant)?.map(|loaded_tenant| loaded_tenant.row.view(loaded_tenant.id)))
 }
 
 /// Returns up to `max` tenants that follow the cursor `after`, sorted by the length of their names
@@ -442,8 +442,8 @@ pub fn tenants(
     let (first, to) = keys::all(keys::kind::TENANT);
     let from = after.map_or(first, |after| keys::successor(&keys::tenant(after)));
     let limit = max.min(limits::TENANTS_MAX);
-    let found: Vec<(_, TenantRow)> = read_rows(tables, (from, to), limit, keys::parse_tenant)?;
-    Ok(found.into_iter().map(|(id, tenant)| tenant.view(id)).collect())
+    let rows: Vec<(_, TenantRow)> = read_rows(tables, (from, to), limit, keys::parse_tenant)?;
+    Ok(rows.into_iter().map(|(id, tenant)| tenant.view(id)).collect())
 }
 
 /// Returns whether any tenant has a family, a session, a record or a Redis key.
@@ -482,7 +482,7 @@ pub fn try_rotation(
     tables: &dyn ReadTables,
     meta: &Meta,
     now: UnixMs,
-    decoded: Option<&TenantSnapshot>,
+    tenant: Option<&TenantSnapshot>,
     request: &RequestName,
     rotate: &Rotate,
 ) -> Result<RotationRead, TablesError> {
@@ -493,12 +493,12 @@ pub fn try_rotation(
         Ok(request) => request,
         Err(refusal) => return Ok(RotationRead::Settled(new_reply(Err(refusal)))),
     };
-    let Some(TenantSnapshot(decoded)) = decoded else {
+    let Some(TenantSnapshot(tenant)) = tenant else {
         return Ok(RotationRead::Settled(new_reply(Err(Refusal::TenantUnknown))));
     };
 
     let presentation = Presentation { command: rotate, request, now };
-    let rows = decoded.rows(tables, now);
+    let rows = tenant.rows(tables, now);
     let (case, decision) = rotate::decide(rows, &presentation)?;
 
     if matches!(decision, RotationDecision::Reuse(_)) {

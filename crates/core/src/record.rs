@@ -48,13 +48,13 @@ pub(crate) struct LoadedRecord {
     pub(crate) bytes: Bytes,
     pub(crate) row: RecordRow,
     /// Whether the record was deleted, has a revoked root, or was invalidated by a restore.
-    gone: bool,
+    is_gone: bool,
     /// Whether `DeleteRecords` has deleted the record by one of its index keys.
-    cut: bool,
+    is_bulk_deleted: bool,
     /// The suspension of one of the record's roots, unless a root is revoked.
     suspended: Option<RevokedBy>,
     /// Whether the record's retention has ended.
-    forgotten: bool,
+    is_past_retention: bool,
     /// Whether the record was restored from a backup. It may have been consumed after the backup
     /// was taken, so it must not be consumed now.
     may_be_consumed: bool,
@@ -63,13 +63,13 @@ pub(crate) struct LoadedRecord {
 impl LoadedRecord {
     /// Returns the row if it is a tombstone.
     pub(crate) fn tombstone(&self) -> Option<&RecordRow> {
-        Some(&self.row).filter(|row| row.consumed_at.is_some() && !self.forgotten)
+        Some(&self.row).filter(|row| row.consumed_at.is_some() && !self.is_past_retention)
     }
 
     /// Returns the row if the record exists, even if a suspension hides it.
     pub(crate) fn existing(&self, now: UnixMs) -> Option<&RecordRow> {
-        let hidden = self.row.is_expired(now) && !self.row.keep;
-        Some(&self.row).filter(|_| !self.gone && !self.forgotten && !hidden)
+        let is_hidden_by_expiry = self.row.is_expired(now) && !self.row.keep;
+        Some(&self.row).filter(|_| !self.is_gone && !self.is_past_retention && !is_hidden_by_expiry)
     }
 
     /// Returns the row if it is visible to reads.
@@ -79,7 +79,7 @@ impl LoadedRecord {
 
     /// Whether the record is neither deleted nor expired. Its roots may be revoked.
     pub(crate) fn is_unexpired(&self, now: UnixMs) -> bool {
-        let is_present = !self.row.deleted && !self.cut && !self.forgotten;
+        let is_present = !self.row.deleted && !self.is_bulk_deleted && !self.is_past_retention;
         is_present && !self.row.is_expired(now)
     }
 
@@ -96,8 +96,8 @@ impl LoadedRecord {
 
     /// Returns the row if the record can be consumed. The caller must still check its expiry.
     pub(crate) fn unspent(&self) -> Option<&RecordRow> {
-        let certain = !self.gone && !self.forgotten && !self.may_be_consumed;
-        let is_present = certain && self.suspended.is_none();
+        let is_available = !self.is_gone && !self.is_past_retention && !self.may_be_consumed;
+        let is_present = is_available && self.suspended.is_none();
         Some(&self.row).filter(|row| is_present && row.consumed_at.is_none())
     }
 }
@@ -115,25 +115,33 @@ pub(crate) fn load(
     row.check();
 
     // A tombstone must survive a doubted clock jump, because it prevents a second consumption.
-    let forgotten = match row.reclaimable_at() {
+    let is_past_retention = match row.reclaimable_at() {
         Some(at) if row.consumed_at.is_some() => !clock::is_in_force(tables, now, at)?,
         at => at.is_some_and(|at| now >= at),
     };
 
-    let by = roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
-    let is_revoked = by.as_ref().is_some_and(RevokedBy::is_permanent);
+    let root_revocation = roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
+    let is_revoked = root_revocation.as_ref().is_some_and(RevokedBy::is_permanent);
 
     let restored = tenant.restored.as_ref();
-    let one_time = restored
+    let is_restored_one_time = restored
         .is_some_and(|restored| restored.revokes(row.created) && restored.is_one_time(kind));
-    let ended_by_restore =
-        row.consumed_at.is_none() && (one_time || logins::is_ended_by_restore(rows, kind, &row)?);
+    let ended_by_restore = row.consumed_at.is_none()
+        && (is_restored_one_time || logins::is_ended_by_restore(rows, kind, &row)?);
 
-    let cut = delete::is_cut(tables, id, kind, &row.index)?;
-    let gone = is_revoked || ended_by_restore || row.deleted || cut;
+    let is_bulk_deleted = delete::is_bulk_deleted(tables, id, kind, &row.index)?;
+    let is_gone = is_revoked || ended_by_restore || row.deleted || is_bulk_deleted;
     let may_be_consumed = restored.is_some_and(|restored| restored.revokes(row.rooted));
-    let suspended = by.filter(|_| !is_revoked);
-    Ok(Some(LoadedRecord { bytes, row, gone, cut, suspended, forgotten, may_be_consumed }))
+    let suspended = root_revocation.filter(|_| !is_revoked);
+    Ok(Some(LoadedRecord {
+        bytes,
+        row,
+        is_gone,
+        is_bulk_deleted,
+        suspended,
+        is_past_retention,
+        may_be_consumed,
+    }))
 }
 
 /// Returns the revocation or suspension of a root of the record under `key`, if the record exists.
@@ -165,16 +173,16 @@ pub(crate) fn write(
     new.inspect(|row| row.check());
 
     // Write only the index entries that differ between the old and the new row.
-    let before = old.map_or_else(Vec::new, |(_, row)| row.entries(id, kind, key));
-    let after = new.map_or_else(Vec::new, |row| row.entries(id, kind, key));
-    let mark = Bytes::from_static(&[FORMAT]);
+    let old_entries = old.map_or_else(Vec::new, |(_, row)| row.entries(id, kind, key));
+    let new_entries = new.map_or_else(Vec::new, |row| row.entries(id, kind, key));
+    let empty_value = Bytes::from_static(&[FORMAT]);
     let leaks_entries = Fault::LeftIndexEntry.is_planted();
-    for entry in before.iter().filter(|entry| !after.contains(entry) && !leaks_entries) {
-        ctx.delete(entry, &mark);
+    for entry in old_entries.iter().filter(|entry| !new_entries.contains(entry) && !leaks_entries) {
+        ctx.delete(entry, &empty_value);
     }
-    for entry in after {
-        if !before.contains(&entry) {
-            ctx.put(entry, None, mark.to_vec());
+    for entry in new_entries {
+        if !old_entries.contains(&entry) {
+            ctx.put(entry, None, empty_value.to_vec());
         }
     }
 

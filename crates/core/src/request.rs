@@ -113,11 +113,11 @@ impl Alive {
 impl Remembered {
     /// Returns when the stored reply expires, ignoring clock jumps.
     pub(crate) fn expires_at(&self) -> UnixMs {
-        let span = match self.reply.outcome {
+        let retention = match self.reply.outcome {
             Ok(Done::KeysRan(_)) => REDIS_REPLY_RETENTION,
             _ => REPLY_RETENTION,
         };
-        self.reply.at.plus(span).max(self.kept_until)
+        self.reply.at.plus(retention).max(self.kept_until)
     }
 
     /// Returns when the stored reply expires. If it only appears expired because the clock has
@@ -170,30 +170,30 @@ pub(crate) fn find_reply(
     ctx: &mut Context<'_>,
     id: &TenantId,
     name: RequestName,
-    request: u128,
+    request_digest: u128,
 ) -> RowsResult<ReplyLookup> {
     let Some(row) = ctx.tables.get(&keys::reply(id, name.id))? else {
         return Ok(ReplyLookup::Missing(None));
     };
 
-    let remembered: Remembered = decode_row(&row)?;
-    if ctx.now >= remembered.ends_at(ctx)? || Fault::ForgottenReply.is_planted() {
+    let stored: Remembered = decode_row(&row)?;
+    if ctx.now >= stored.ends_at(ctx)? || Fault::ForgottenReply.is_planted() {
         return Ok(ReplyLookup::Missing(Some(row)));
     }
-    if remembered.request != request {
+    if stored.request != request_digest {
         return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::NameReused))));
     }
 
     // A retry must not report success for a login that has been revoked since the first attempt.
-    if let (false, Some(tenant)) = (remembered.alive.is_empty(), ctx.tenant(id)?) {
-        for alive in &remembered.alive {
+    if let (false, Some(tenant)) = (stored.alive.is_empty(), ctx.tenant(id)?) {
+        for alive in &stored.alive {
             if let Some(by) = alive.revoked_by(ctx.tenant_rows(&tenant))? {
                 return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::Revoked(by)))));
             }
         }
     }
 
-    Ok(ReplyLookup::Reply(remembered.reply))
+    Ok(ReplyLookup::Reply(stored.reply))
 }
 
 /// Returns whether a rotation would count as reuse of a spent token, but may be a harmless retry.
@@ -266,7 +266,7 @@ fn reported_alive(
 }
 
 /// Returns the encoded row with the stored reply for a request id, even if the reply has expired.
-pub(crate) fn row(
+pub(crate) fn reply_row(
     tables: &dyn ReadTables,
     id: &TenantId,
     request: RequestId,

@@ -194,21 +194,22 @@ pub(crate) fn find_cutoff(
     let id = &tenant.id;
 
     // `check_cutoff` tests one cutoff row, and keeps the earliest cutoff that revokes the login.
-    let mut first: Option<(RevocationCause, Cutoff)> = None;
-    let mut check_cutoff = |key: &[u8], compared: Position, cause| {
+    let mut earliest: Option<(RevocationCause, Cutoff)> = None;
+    let mut check_cutoff = |key: &[u8], login_position: Position, cause| {
         let Some(cutoff) = read_row::<Cutoff>(tables, key)? else { return Ok(()) };
         // This planted fault, which tests must detect, spares the logins of the last 8 log entries.
-        let spared = if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
-        let revokes = compared.0 + spared < cutoff.position.0
+        let fault_margin =
+            if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
+        let revokes = login_position.0 + fault_margin < cutoff.position.0
             && cutoff.is_in_force(rows)?
             && !cutoff.spared.spares(roots);
         if !revokes {
             return Ok(());
         }
 
-        let cutoff = replaced::first_to_revoke(tables, id, cutoff, compared, roots)?;
-        if first.as_ref().is_none_or(|(_, first)| cutoff.position < first.position) {
-            first = Some((cause, cutoff));
+        let cutoff = replaced::first_to_revoke(tables, id, cutoff, login_position, roots)?;
+        if earliest.as_ref().is_none_or(|(_, earliest)| cutoff.position < earliest.position) {
+            earliest = Some((cause, cutoff));
         }
         Ok::<_, TablesError>(())
     };
@@ -233,15 +234,12 @@ pub(crate) fn find_cutoff(
         check_cutoff(&key, authenticated_at, RevocationCause::Reauthentication)?;
     }
 
-    let cut = first.map(|(cause, Cutoff { position, at, reason, .. })| RevokedBy {
-        cause,
-        position,
-        at,
-        reason,
+    let cutoff_revocation = earliest.map(|(cause, Cutoff { position, at, reason, .. })| {
+        RevokedBy { cause, position, at, reason }
     });
     let restored = tenant.restored.as_ref().filter(|_| roots.is_revoked_by_restore);
     let restored = restored.filter(|restored| restored.revokes(roots.origin));
-    Ok(crate::revocation::roots::earliest(cut, restored.map(Restored::to_revocation)))
+    Ok(crate::revocation::roots::earliest(cutoff_revocation, restored.map(Restored::to_revocation)))
 }
 
 /// Returns a cutoff or restore that revokes a login which is being imported from another store.
@@ -255,13 +253,15 @@ pub(crate) fn find_cutoff_since(
     let tenant = rows.tenant;
     let names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
     let masks = (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0);
-    let cutoffs = masks.filter_map(|mask| Some(keys::cutoff(id, mask, masked(names, mask)?)));
-    let cutoffs = cutoffs.chain(roots.grant.map(|grant| keys::grant_cut(id, grant)));
+    let cutoff_keys = masks.filter_map(|mask| Some(keys::cutoff(id, mask, masked(names, mask)?)));
+    let cutoff_keys = cutoff_keys.chain(roots.grant.map(|grant| keys::grant_cut(id, grant)));
     let reauthentication =
         roots.subject.map(|subject| keys::reauthentication(id, subject.as_str()));
     let reauthentication = reauthentication.map(|key| (key, RevocationCause::Reauthentication));
 
-    for (key, cause) in cutoffs.map(|key| (key, RevocationCause::Cutoff)).chain(reauthentication) {
+    for (key, cause) in
+        cutoff_keys.map(|key| (key, RevocationCause::Cutoff)).chain(reauthentication)
+    {
         if let Some(Cutoff { position, at, reason, .. }) = read_row(rows.tables, &key)?
             && issued_at <= at
         {
@@ -302,8 +302,8 @@ pub(crate) fn revoke_where(
     command.check()?;
     check_created_before(matching, ctx.now)?;
 
-    let predicate = !matching.is_exact();
-    if predicate && usize::from(tenant.predicates) >= limits::PREDICATES_MAX {
+    let is_predicate = !matching.is_exact();
+    if is_predicate && usize::from(tenant.predicates) >= limits::PREDICATES_MAX {
         let retry_after = limits::PREDICATE_RETRY_DELAY;
         return Err(Refusal::SweepsPending { retry_after }.into());
     }
@@ -311,19 +311,20 @@ pub(crate) fn revoke_where(
     // Only active logins can be exceptions. Evaluate them at the last confirmed time, so that a
     // login is still spared if it only appears expired because the clock has jumped.
     let tracks_clock_jumps = ctx.level >= Level::OF_DOUBTED_JUMPS;
-    let at = if tracks_clock_jumps { clock::certain_time(ctx.tables, ctx.now)? } else { ctx.now };
-    let spared = Spared::resolve(tenant.rows(ctx.tables, at), matching, except)?;
+    let confirmed_now =
+        if tracks_clock_jumps { clock::certain_time(ctx.tables, ctx.now)? } else { ctx.now };
+    let spared = Spared::resolve(tenant.rows(ctx.tables, confirmed_now), matching, except)?;
     let kept = spared.to_except();
 
-    let changed = logins::record_cutoff(ctx, tenant, command)?;
-    let tenant = changed.as_ref().unwrap_or(tenant);
-    if predicate {
+    let updated_tenant = logins::record_cutoff(ctx, tenant, command)?;
+    let tenant = updated_tenant.as_ref().unwrap_or(tenant);
+    if is_predicate {
         predicate::begin(ctx, tenant, command, spared)?;
     } else {
         write_cutoff(ctx, tenant, command, spared)?;
     }
 
-    Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
+    Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate: is_predicate, kept })))
 }
 
 /// Writes a cutoff without exceptions for the subject, client, device and session in `matching`.
@@ -349,7 +350,7 @@ fn write_cutoff(
     let mask = cutoff_mask(names);
     let has_exceptions = except != Except::default();
 
-    let ended = ended::prepare_listing(ctx, tenant, &command.matching, has_exceptions)?;
+    let listing = ended::prepare_listing(ctx, tenant, &command.matching, has_exceptions)?;
     put(ctx, tenant, keys::cutoff(id, mask, names), command.reason.as_ref(), spared)?;
 
     // Checks only look up the masks that are recorded in the tenant's row.
@@ -360,7 +361,7 @@ fn write_cutoff(
 
     let Criteria { subject, client, device, session, .. } = command.matching.clone();
     ctx.event(id, None, EventKind::Cutoff { subject, client, device, session, except });
-    ended::finish_listing(ctx, id, ended)
+    ended::finish_listing(ctx, id, listing)
 }
 
 /// Applies `RequireReauthentication`: immediately revokes the subject's logins whose user
@@ -375,7 +376,7 @@ pub(crate) fn require_reauthentication(
 
     let key = keys::reauthentication(id, command.subject.as_str());
     let matching = Criteria { subject: Some(command.subject.clone()), ..Criteria::default() };
-    let ended = ended::prepare_listing(ctx, tenant, &matching, false)?;
+    let listing = ended::prepare_listing(ctx, tenant, &matching, false)?;
     put(ctx, tenant, key, command.reason.as_ref(), Spared::default())?;
 
     if !tenant.reauthentications {
@@ -383,6 +384,6 @@ pub(crate) fn require_reauthentication(
     }
 
     ctx.event(id, None, EventKind::Reauthentication { subject: command.subject.clone() });
-    ended::finish_listing(ctx, id, ended)?;
+    ended::finish_listing(ctx, id, listing)?;
     Ok(Done::Cut)
 }

@@ -83,9 +83,9 @@ pub(crate) fn load(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Opti
 
     // Don't use `roots::revoked_by`. The roots include this session, so that cutoffs can match its
     // id, and that function would load the session again.
-    let cut = revocation::find_cutoff(rows, &row.roots(session))?;
+    let cutoff = revocation::find_cutoff(rows, &row.roots(session))?;
     let suspended = suspension::suspended_by(rows, Some(row.subject.as_str()), None)?;
-    let revoked = roots::earliest(roots::earliest(row.dead.clone(), cut), suspended);
+    let revoked = roots::earliest(roots::earliest(row.dead.clone(), cutoff), suspended);
     Ok(Some(LoadedSession { key, bytes, row, revoked }))
 }
 
@@ -113,8 +113,8 @@ pub(crate) fn permanent_revocation(
         return Ok(None);
     }
 
-    let cut = revocation::find_cutoff(rows, &row.roots(session))?;
-    Ok(roots::earliest(row.dead, cut))
+    let cutoff = revocation::find_cutoff(rows, &row.roots(session))?;
+    Ok(roots::earliest(row.dead, cutoff))
 }
 
 /// Handles a session that is due in the sweep. Clears its payload and attributes one retention
@@ -135,8 +135,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         return Ok(VisitResult::Remove);
     }
 
-    let changed = clear_expired_data(&mut row, ctx.now).then(|| encode(&row));
-    Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
+    let changed_row = clear_expired_data(&mut row, ctx.now).then(|| encode(&row));
+    Ok(VisitResult::Later(next_visit(&row, ctx.now), changed_row))
 }
 
 /// Returns why a session has ended (logout, revocation, expiry or removal), or `None` if it hasn't.

@@ -95,14 +95,14 @@ pub(crate) type KeyRange = (Vec<u8>, Vec<u8>);
 pub(crate) struct Pages {
     from: Vec<u8>,
     to: Vec<u8>,
-    rows: usize,
+    rows_per_page: usize,
     is_finished: bool,
 }
 
 impl Pages {
     /// Creates a scan over `range` that reads `rows_per_page` rows at a time.
-    pub(crate) fn new(range: KeyRange, rows: usize) -> Self {
-        Self { from: range.0, to: range.1, rows, is_finished: false }
+    pub(crate) fn new(range: KeyRange, rows_per_page: usize) -> Self {
+        Self { from: range.0, to: range.1, rows_per_page, is_finished: false }
     }
 
     /// Returns the next page, or `None` after the last one.
@@ -114,8 +114,8 @@ impl Pages {
             return Ok(None);
         }
 
-        let page = tables.scan(&self.from, &self.to, self.rows)?;
-        self.is_finished = page.len() < self.rows;
+        let page = tables.scan(&self.from, &self.to, self.rows_per_page)?;
+        self.is_finished = page.len() < self.rows_per_page;
         if let Some((last, _)) = page.last() {
             // Resume at the smallest key after the last row.
             self.from = [last, &[0][..]].concat();
@@ -173,22 +173,22 @@ impl Tables for MemTables {
 mod tests {
     use super::*;
 
-    fn keys(tables: &MemTables, from: &[u8], to: &[u8], rows_max: usize) -> Vec<Bytes> {
+    fn scan_keys(tables: &MemTables, from: &[u8], to: &[u8], rows_max: usize) -> Vec<Bytes> {
         let rows = tables.scan(from, to, rows_max).unwrap();
         rows.into_iter().map(|(key, _)| key).collect()
     }
 
     #[test]
-    fn scan_is_ordered_bounded_and_half_open() {
+    fn scan_returns_sorted_keys_up_to_the_limit_and_excludes_the_end() {
         let mut tables = MemTables::new();
         for key in [b"b", b"a", b"d", b"c"] {
             tables.put(key.to_vec(), vec![1]);
         }
 
-        assert_eq!(keys(&tables, b"a", b"d", 9), ["a", "b", "c"].map(Bytes::from));
-        assert_eq!(keys(&tables, b"b", b"zz", 2), ["b", "c"].map(Bytes::from));
-        assert!(keys(&tables, b"c", b"c", 9).is_empty());
-        assert!(keys(&tables, b"d", b"a", 9).is_empty(), "an inverted range is an empty one");
+        assert_eq!(scan_keys(&tables, b"a", b"d", 9), ["a", "b", "c"].map(Bytes::from));
+        assert_eq!(scan_keys(&tables, b"b", b"zz", 2), ["b", "c"].map(Bytes::from));
+        assert!(scan_keys(&tables, b"c", b"c", 9).is_empty());
+        assert!(scan_keys(&tables, b"d", b"a", 9).is_empty(), "an inverted range is an empty one");
     }
 
     #[test]

@@ -300,10 +300,10 @@ pub(crate) fn insert(
         last_predicate: None,
         cutoffs: None,
     };
-    let first = KeyRow { kid, material: command.key.clone(), retired_at: None };
+    let first_key = KeyRow { kid, material: command.key.clone(), retired_at: None };
 
     store(ctx, id, &tenant)?;
-    ctx.put(keys::tenant_keys(id), None, encode(&TenantKeysRow { keys: vec![first] }));
+    ctx.put(keys::tenant_keys(id), None, encode(&TenantKeysRow { keys: vec![first_key] }));
     Ok(())
 }
 
@@ -313,14 +313,16 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -
 
     let version = tenant.version + 1;
     let settings = command.changes.over(&tenant.settings);
-    let mut changed = TenantRow { settings, version, ..tenant.row.clone() };
+    let mut updated_row = TenantRow { settings, version, ..tenant.row.clone() };
 
-    let last = tenant.latest_token_expiry(ctx.now);
-    let outlives = ctx.now.plus(changed.settings.access_ttl_max) < last;
+    let latest_old_expiry = tenant.latest_token_expiry(ctx.now);
+    let old_tokens_outlive_new_ttl =
+        ctx.now.plus(updated_row.settings.access_ttl_max) < latest_old_expiry;
     // If `access_ttl_max` is lowered, record how long the tokens that were already issued can last.
     // At older levels the field is otherwise reset, so that the row matches earlier releases.
-    changed.older_tokens_until = if outlives && ctx.level >= Level::OF_SIGNALS {
-        last
+    updated_row.older_tokens_until = if old_tokens_outlive_new_ttl && ctx.level >= Level::OF_SIGNALS
+    {
+        latest_old_expiry
     } else if ctx.level >= Level::OF_OUTLIVING_TOKENS {
         // Keep the old value: logins that ended before the setting was lowered may still have
         // tokens with the longer lifetime.
@@ -329,7 +331,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -
         UnixMs::default()
     };
 
-    store(ctx, &tenant.id, &changed)?;
+    store(ctx, &tenant.id, &updated_row)?;
     Ok(Done::TenantSet { version })
 }
 
@@ -344,26 +346,26 @@ pub(crate) fn rotate_key(
     // Drop the retired keys that no token needs any more. A token lasts at most as long as its
     // family, and must be verifiable for one more retention period to report why it is refused.
     let now = ctx.now;
-    let key_retention = limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0;
-    let key_retention = crate::ids::DurationMs(key_retention);
+    let key_retention_ms = limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0;
+    let key_retention = crate::ids::DurationMs(key_retention_ms);
     row.keys.retain(|key| key.retired_at.is_none_or(|at| !at.passed(key_retention, now)));
 
-    let next = tenant.kid.0.checked_add(1).map(Kid);
-    let kid = next.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
+    let next_kid = tenant.kid.0.checked_add(1).map(Kid);
+    let kid = next_kid.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
     if row.keys.len() >= limits::TENANT_KEYS_MAX {
         return Err(Refusal::limit("TENANT_KEYS_MAX", limits::TENANT_KEYS_MAX).into());
     }
 
-    if let Some(last) = row.keys.last_mut() {
-        assert!(last.kid < kid, "key ids must increase");
-        last.retired_at = Some(now);
+    if let Some(previous_key) = row.keys.last_mut() {
+        assert!(previous_key.kid < kid, "key ids must increase");
+        previous_key.retired_at = Some(now);
     }
     row.keys.push(KeyRow { kid, material: command.key.clone(), retired_at: None });
 
-    let mut changed = TenantRow { kid, ..tenant.row.clone() };
-    changed.compromised.retain(|kid| row.keys.iter().any(|key| key.kid == *kid));
+    let mut updated_row = TenantRow { kid, ..tenant.row.clone() };
+    updated_row.compromised.retain(|kid| row.keys.iter().any(|key| key.kid == *kid));
     ctx.write(key, &row)?;
-    store(ctx, &tenant.id, &changed)?;
+    store(ctx, &tenant.id, &updated_row)?;
     Ok(Done::TenantKeyRotated { kid })
 }
 
@@ -380,9 +382,9 @@ pub(crate) fn mark_compromised(
 
     // The search fails if the key isn't marked yet, and then returns where to insert it.
     if let Err(index) = tenant.compromised.binary_search(&command.kid) {
-        let mut changed = tenant.row.clone();
-        changed.compromised.insert(index, command.kid);
-        store(ctx, &tenant.id, &changed)?;
+        let mut updated_row = tenant.row.clone();
+        updated_row.compromised.insert(index, command.kid);
+        store(ctx, &tenant.id, &updated_row)?;
         ctx.event(&tenant.id, None, EventKind::KeyCompromised { kid: command.kid });
     }
     Ok(Done::KeyMarkedCompromised)

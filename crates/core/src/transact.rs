@@ -47,17 +47,18 @@ pub(crate) fn transact(
     let conditions_met = unmet.is_none();
     let parts = command.branch(conditions_met);
 
-    let (ran, draft) = overlay::draft(ctx, |draft_ctx| run(draft_ctx, tenant, name, parts))?;
-    match &ran {
+    let (run_result, draft) =
+        overlay::draft(ctx, |draft_ctx| run_operations(draft_ctx, tenant, name, parts))?;
+    match &run_result {
         TransactionRun::Through(replies) => {
-            let max = if ctx.level >= Level::OF_GRANTS {
+            let reply_bytes_max = if ctx.level >= Level::OF_GRANTS {
                 limits::TRANSACTION_REPLY_BYTES_MAX
             } else {
                 // The limit in earlier releases.
                 192 * 1024
             };
-            if encode(replies).len() > max {
-                return Err(Refusal::limit("TRANSACTION_REPLY_BYTES_MAX", max).into());
+            if encode(replies).len() > reply_bytes_max {
+                return Err(Refusal::limit("TRANSACTION_REPLY_BYTES_MAX", reply_bytes_max).into());
             }
             draft.commit(ctx);
         }
@@ -78,28 +79,29 @@ pub(crate) fn transact(
             // Roll back, and run the refused operation alone to keep only its side effects.
             drop(draft);
             let part = &parts[index];
-            let (isolated_reply, draft) =
-                overlay::draft(ctx, |draft_ctx| Ok(perform(draft_ctx, tenant, name, part)?))?;
+            let (isolated_reply, draft) = overlay::draft(ctx, |draft_ctx| {
+                Ok(apply_operation(draft_ctx, tenant, name, part)?)
+            })?;
             if isolated_reply == **answer {
                 draft.commit(ctx);
             }
         }
     }
 
-    Ok(Done::Transacted(Box::new(Transacted { unmet, ran })))
+    Ok(Done::Transacted(Box::new(Transacted { unmet, ran: run_result })))
 }
 
 /// Performs the operations in order, until one is refused, or the budget is spent.
-fn run(
+fn run_operations(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     name: RequestName,
     parts: &[Part],
 ) -> Result<TransactionRun, Error> {
     let mut replies = Vec::with_capacity(parts.len());
-    let mut rotated = BTreeSet::new();
+    let mut rotated_families = BTreeSet::new();
     for (operation, part) in (0_u32..).zip(parts) {
-        let is_exempt = tenant.suspensions != 0
+        let ignores_suspensions = tenant.suspensions != 0
             && ctx.level >= Level::OF_SUSPENDED_TOMBSTONES
             && stores_tombstone(parts, operation as usize);
 
@@ -109,26 +111,26 @@ fn run(
         };
         // A transaction may rotate each family only once. Validation can't check that for an opaque
         // token, whose family is only known after the lookup above.
-        let answer = match presented {
-            Some((token, _)) if !rotated.insert(token.family) => {
+        let reply = match presented {
+            Some((token, _)) if !rotated_families.insert(token.family) => {
                 ctx.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
             }
-            _ if is_exempt => {
+            _ if ignores_suspensions => {
                 // Use a copy of the tenant in which no suspension is looked up.
-                let mut resumed = tenant.clone();
-                resumed.row.suspensions = 0;
-                perform(ctx, &resumed, name, part)?
+                let mut unsuspended_tenant = tenant.clone();
+                unsuspended_tenant.row.suspensions = 0;
+                apply_operation(ctx, &unsuspended_tenant, name, part)?
             }
-            _ => perform(ctx, tenant, name, part)?,
+            _ => apply_operation(ctx, tenant, name, part)?,
         };
 
-        if matches!(answer.outcome, Err(_) | Ok(Done::Superseded { .. })) {
-            return Ok(TransactionRun::Stopped { operation, answer: Box::new(answer) });
+        if matches!(reply.outcome, Err(_) | Ok(Done::Superseded { .. })) {
+            return Ok(TransactionRun::Stopped { operation, answer: Box::new(reply) });
         }
         if ctx.tables.is_spent() {
             return Err(Refusal::too_costly().into());
         }
-        replies.push(answer);
+        replies.push(reply);
     }
     Ok(TransactionRun::Through(replies))
 }
@@ -148,7 +150,7 @@ fn stores_tombstone(parts: &[Part], index: usize) -> bool {
 
 /// Applies one operation. This dispatch is separate from the state machine's, because transactions
 /// can't be nested, and their operations' replies are not stored individually.
-fn perform(
+fn apply_operation(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     name: RequestName,
@@ -158,7 +160,7 @@ fn perform(
         Part::PutRecord(command) => record::put::put(ctx, tenant, command),
         Part::UpdateRecord(command) => record::update::update(ctx, tenant, command),
         Part::DeleteRecord(command) => record::delete::delete(ctx, tenant, command),
-        Part::DeleteRecords(command) => record::delete::cut(ctx, &tenant.id, command),
+        Part::DeleteRecords(command) => record::delete::delete_by_index(ctx, &tenant.id, command),
         Part::Consume(command) => record::consume::consume(ctx, tenant, command),
         Part::SeenOnce(command) => record::seen::seen_once(ctx, tenant, command),
         Part::CreateFamily(command) => create::create(ctx, tenant, command),

@@ -40,7 +40,7 @@ impl Replies for EntryReport {
     }
 }
 
-fn state() -> State {
+fn state_with_budgets() -> State {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::OF_BUDGETS)).unwrap();
     state
@@ -57,16 +57,16 @@ fn apply(state: &mut State, operations: Vec<Operation>) -> EntryReport {
     let index = LogIndex(state.index);
 
     let mut restarted = Machine::restore(state.machine.meta());
-    let mut rows = state.tables.clone();
+    let mut restarted_tables = state.tables.clone();
     let mut report = EntryReport::default();
-    let mut other = EntryReport::default();
+    let mut restarted_report = EntryReport::default();
 
     state.machine.apply(&mut state.tables, index, &entry, &mut report).unwrap();
-    restarted.apply(&mut rows, index, &entry, &mut other).unwrap();
+    restarted.apply(&mut restarted_tables, index, &entry, &mut restarted_report).unwrap();
 
     assert_eq!(
         (report.work, state.machine.meta().digest()),
-        (other.work, restarted.meta().digest())
+        (restarted_report.work, restarted.meta().digest())
     );
     report
 }
@@ -85,7 +85,7 @@ fn too_costly() -> Result<Done, Refusal> {
 }
 
 /// Parses `count` Redis commands, whose text `line` builds from each index.
-fn steps(count: usize, line: impl Fn(usize) -> String) -> Vec<RedisCommand> {
+fn parse_commands(count: usize, line: impl Fn(usize) -> String) -> Vec<RedisCommand> {
     (0..count).map(|index| parse(&line(index), 7).0.unwrap()).collect()
 }
 
@@ -96,14 +96,14 @@ fn transaction(steps: Vec<RedisCommand>) -> Operation {
 
 fn assert_succeeds(state: &mut State, steps: Vec<RedisCommand>) {
     let count = steps.len();
-    let first = format!("{:.80}", format!("{:?}", steps[0]));
+    let first_command = format!("{:.80}", format!("{:?}", steps[0]));
     let Ok(Done::KeysRan(ran)) = apply_within_budget(state, transaction(steps)) else {
-        panic!("{count} times {first} was refused")
+        panic!("{count} times {first_command} was refused")
     };
 
     let replies = ran.answers.unwrap();
-    assert_eq!(replies.len(), count, "{first}");
-    assert!(!replies.iter().any(|reply| matches!(reply, RedisAnswer::Error(_))), "{first}");
+    assert_eq!(replies.len(), count, "{first_command}");
+    assert!(!replies.iter().any(|reply| matches!(reply, RedisAnswer::Error(_))), "{first_command}");
 }
 
 fn join_arguments(count: usize, word: impl Fn(usize) -> String) -> String {
@@ -111,8 +111,8 @@ fn join_arguments(count: usize, word: impl Fn(usize) -> String) -> String {
 }
 
 /// Returns a state with a near-maximum value of each Redis type.
-fn with_full_keys() -> State {
-    let mut state = state();
+fn state_with_large_keys() -> State {
+    let mut state = state_with_budgets();
     for line in [
         "SET text 1*250000".to_owned(),
         "SADD long a*250000".to_owned(),
@@ -124,14 +124,14 @@ fn with_full_keys() -> State {
         format!("HSET hash {}", join_arguments(10_000, |index| format!("f{index} 1"))),
         format!("RPUSH list {}", join_arguments(28_000, |_| "e".to_owned())),
     ] {
-        assert_succeeds(&mut state, steps(1, |_| line.clone()));
+        assert_succeeds(&mut state, parse_commands(1, |_| line.clone()));
     }
     state
 }
 
 #[test]
 fn transaction_over_budget_is_refused_and_changes_nothing() {
-    let mut state = with_full_keys();
+    let mut state = state_with_large_keys();
     // This pattern makes glob matching backtrack at every byte of the long member.
     let pattern = format!("*{}b", "a".repeat(125_000));
     for (count, line) in [
@@ -154,14 +154,18 @@ fn transaction_over_budget_is_refused_and_changes_nothing() {
         (1, &format!("SSCAN long 0 MATCH {pattern}")),
     ] {
         // The transaction sets a marker first, which must be rolled back with the rest.
-        let mut all = steps(1, |_| "SET marker 1".to_owned());
+        let mut commands = parse_commands(1, |_| "SET marker 1".to_owned());
         if line.contains("{}") {
-            all.extend(steps(count, |index| line.replace("{}", &format!("k{index}"))))
+            commands.extend(parse_commands(count, |index| line.replace("{}", &format!("k{index}"))))
         } else {
-            all.extend(vec![parse(line, 7).0.unwrap(); count])
+            commands.extend(vec![parse(line, 7).0.unwrap(); count])
         }
 
-        assert_eq!(apply_within_budget(&mut state, transaction(all)), too_costly(), "{line:.40}");
+        assert_eq!(
+            apply_within_budget(&mut state, transaction(commands)),
+            too_costly(),
+            "{line:.40}"
+        );
         let marker = redis::find(&state.tables, state.now, &acme(), 0, b"marker").unwrap();
         assert!(marker.is_none(), "{line:.40}");
     }
@@ -169,7 +173,7 @@ fn transaction_over_budget_is_refused_and_changes_nothing() {
 
 #[test]
 fn longest_transactions_of_ordinary_commands_fit_the_budget() {
-    let mut state = state();
+    let mut state = state_with_budgets();
     for (count, line) in [
         (10_000, "SET session:{} x*30 EX 100"),
         (10_000, "EXPIRE session:{} 200"),
@@ -186,56 +190,59 @@ fn longest_transactions_of_ordinary_commands_fit_the_budget() {
         (3_000, "ZRANGE sorted 0 0"),
         (3_000, "ZPOPMIN sorted"),
     ] {
-        assert_succeeds(&mut state, steps(count, |index| line.replace("{}", &index.to_string())));
+        assert_succeeds(
+            &mut state,
+            parse_commands(count, |index| line.replace("{}", &index.to_string())),
+        );
     }
 
     // Write 10,000 sessions of 4 kB, and delete all but one with a single command.
     for part in 0..10 {
         assert_succeeds(
             &mut state,
-            steps(1_000, |index| format!("SET s{part}:{index} x*4000 EX 100")),
+            parse_commands(1_000, |index| format!("SET s{part}:{index} x*4000 EX 100")),
         );
     }
-    let all = join_arguments(9_999, |index| format!("s{}:{}", index / 1_000, index % 1_000));
-    assert_succeeds(&mut state, steps(1, |_| format!("DEL {all}")));
+    let key_names = join_arguments(9_999, |index| format!("s{}:{}", index / 1_000, index % 1_000));
+    assert_succeeds(&mut state, parse_commands(1, |_| format!("DEL {key_names}")));
 }
 
 #[test]
 fn read_over_budget_is_refused() {
-    let state = with_full_keys();
+    let state = state_with_large_keys();
     // `whole` is `true` for a transaction, and `false` for a pipeline.
     let read = |steps: &[RedisCommand], whole| {
         redis::run_reads(&state.tables, state.now, &acme(), 0, steps, whole).map_err(drop)
     };
 
-    let scan = steps(1, |_| format!("SSCAN long 0 MATCH *{}b", "a".repeat(125_000)));
+    let scan = parse_commands(1, |_| format!("SSCAN long 0 MATCH *{}b", "a".repeat(125_000)));
     assert_eq!(read(&scan, false), Ok(vec![RedisError::TooCostly.into()]));
 
     // Each search fits the budget, but all together don't. A transaction is refused, whereas a
     // pipeline returns its first replies.
-    let searches = steps(9_000, |_| "LPOS list none".to_owned());
+    let searches = parse_commands(9_000, |_| "LPOS list none".to_owned());
     assert_eq!(read(&searches, true), Err(()));
     assert!((1..100).contains(&read(&searches, false).unwrap().len()), "a pipeline stops early");
 }
 
 #[test]
-fn older_levels_have_no_budget() {
+fn commands_are_not_limited_below_the_level_of_budgets() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::OF_LASTING_REVOCATIONS)).unwrap();
-    state.execute(transaction(steps(1, |_| "SET text x*250000".to_owned()))).unwrap();
+    state.execute(transaction(parse_commands(1, |_| "SET text x*250000".to_owned()))).unwrap();
 
     // Each transaction writes 10 MB, which would exceed the budget at a newer level.
-    let copies = transaction(steps(40, |index| format!("COPY text {index} REPLACE")));
+    let copies = transaction(parse_commands(40, |index| format!("COPY text {index} REPLACE")));
     let report = apply(&mut state, vec![copies.clone(), copies]);
     assert!(report.outcomes.len() == 2 && report.outcomes.iter().all(Result::is_ok));
 }
 
 #[test]
-fn entry_stops_at_its_budget_but_fits_a_full_batch_of_logins() {
-    let mut state = state();
+fn entry_budget_stops_large_writes_but_admits_a_full_batch_of_logins() {
+    let mut state = state_with_budgets();
 
     // Only the first few of these large writes are applied.
-    let write = |index| transaction(steps(1, |_| format!("SETRANGE k{index} 250000 x")));
+    let write = |index| transaction(parse_commands(1, |_| format!("SETRANGE k{index} 250000 x")));
     let report = apply(&mut state, (0..1_000).map(write).collect());
     let applied = report.outcomes.len();
     assert!((2..20).contains(&applied), "{applied}");
@@ -261,8 +268,8 @@ fn grant() -> GrantId {
 }
 
 /// Returns a state in which alice has many families of one grant, each with the largest payload.
-fn with_large_families() -> State {
-    let mut state = state();
+fn state_with_large_families() -> State {
+    let mut state = state_with_budgets();
     for index in 0..LARGE_FAMILIES {
         let new = family(|new| {
             (new.family, new.grant) = (FamilyId(number(index)), Some(grant()));
@@ -273,7 +280,7 @@ fn with_large_families() -> State {
     state
 }
 
-fn active_families(state: &State) -> u64 {
+fn count_active_families(state: &State) -> u64 {
     let view = |index| read::family(&state.tables, state.now, &acme(), FamilyId(number(index)));
     (0..LARGE_FAMILIES).filter(|index| view(*index).is_ok_and(|found| found.dead.is_none())).count()
         as u64
@@ -293,30 +300,30 @@ fn run_to_completion(state: &mut State, step: &Operation) -> usize {
 
 #[test]
 fn cap_eviction_over_budget_is_refused_and_evicts_nothing() {
-    let mut state = with_large_families();
+    let mut state = state_with_large_families();
     // A cap of 1 would have to evict all of the existing families.
     let cap = FamilyCap { max: 1, scope: CapScope::Subject, policy: CapPolicy::EvictOldest };
     assert_eq!(apply_within_budget(&mut state, family(|new| new.cap = Some(cap))), too_costly());
-    assert_eq!(active_families(&state), LARGE_FAMILIES);
+    assert_eq!(count_active_families(&state), LARGE_FAMILIES);
 }
 
 #[test]
 fn revoking_a_large_grant_revokes_and_reports_every_family() {
-    let mut state = with_large_families();
+    let mut state = state_with_large_families();
     let report = apply(
         &mut state,
         vec![Operation::RevokeGrant(RevokeGrant { grant: grant(), reason: None })],
     );
 
     assert!(report.outcomes[0].is_ok() && report.work <= Work::COMMAND + Work::STEP);
-    let revoked = |event: &&Event| matches!(event.kind, EventKind::FamilyRevoked { .. });
-    assert_eq!(report.events.iter().filter(revoked).count() as u64, LARGE_FAMILIES);
-    assert_eq!(active_families(&state), 0);
+    let is_revocation = |event: &&Event| matches!(event.kind, EventKind::FamilyRevoked { .. });
+    assert_eq!(report.events.iter().filter(is_revocation).count() as u64, LARGE_FAMILIES);
+    assert_eq!(count_active_families(&state), 0);
 }
 
 #[test]
-fn sweeps_over_large_families_take_small_steps_and_miss_none() {
-    let mut state = with_large_families();
+fn sweeps_process_all_large_families_in_several_steps() {
+    let mut state = state_with_large_families();
 
     // Revoke all families with a predicate. Its sweep needs many steps despite the high row limit.
     state.now = state.now.plus(DurationMs(1));
@@ -328,7 +335,7 @@ fn sweeps_over_large_families_take_small_steps_and_miss_none() {
     let revocation = state.machine.meta().position;
     let step = SweepRevocation { tenant: acme(), revocation, rows_max: 1_000 };
     assert!(run_to_completion(&mut state, &Operation::SweepRevocation(step)) > 10);
-    assert_eq!(active_families(&state), 0);
+    assert_eq!(count_active_families(&state), 0);
 
     // Advance past the retention, so that the expiry sweep removes the families.
     state.now = state.now.plus(DurationMs(3 * limits::FAMILY_LIFETIME_MAX.0));
@@ -344,7 +351,7 @@ fn sweeps_over_large_families_take_small_steps_and_miss_none() {
 
 #[test]
 fn listings_and_counts_find_everything_with_the_smallest_budget() {
-    let state = with_large_families();
+    let state = state_with_large_families();
     let subject = Some(SubjectId::new("alice").unwrap());
     let query = FamilyQuery { subject: subject.clone(), ..FamilyQuery::default() };
 
@@ -354,9 +361,9 @@ fn listings_and_counts_find_everything_with_the_smallest_budget() {
     loop {
         let budget = Budget::new(Work::NONE);
         let rows = Metered::new(&state.tables, &budget);
-        let slice = read::families(&rows, state.now, &acme(), &query, after, 32).unwrap();
-        assert!(slice.families.len() <= 1);
-        (listed, after) = (listed + slice.families.len() as u64, slice.next);
+        let page = read::families(&rows, state.now, &acme(), &query, after, 32).unwrap();
+        assert!(page.families.len() <= 1);
+        (listed, after) = (listed + page.families.len() as u64, page.next);
         if after.is_none() {
             break;
         }
@@ -384,8 +391,8 @@ fn key(index: u64) -> KeyDigest {
 }
 
 /// Returns a state with many records of the largest size under one index key.
-fn with_large_records() -> State {
-    let mut state = state();
+fn state_with_large_records() -> State {
+    let mut state = state_with_budgets();
     let value = Bytes::from(vec![0; limits::RECORD_VALUE_BYTES_MAX]);
     for index in 0..LARGE_RECORDS {
         let new = PutRecord {
@@ -410,8 +417,8 @@ fn with_large_records() -> State {
 }
 
 #[test]
-fn large_records_are_refused_in_bulk_and_removed_in_steps() {
-    let mut state = with_large_records();
+fn bulk_access_to_large_records_is_refused_but_bulk_deletion_completes() {
+    let mut state = state_with_large_records();
 
     // Finding the newest record would have to read all records with the index key.
     let budget = Budget::new(Work::COMMAND);
@@ -425,8 +432,11 @@ fn large_records_are_refused_in_bulk_and_removed_in_steps() {
         Part::UpdateRecord(UpdateRecord { lifetime: Some(DurationMs(60_000)), ..touch }.into())
     };
     let then = (0..limits::TRANSACTION_OPERATIONS_MAX as u64).map(update).collect();
-    let all = Transact { compare: Vec::new(), then, otherwise: Vec::new() };
-    assert_eq!(apply_within_budget(&mut state, Operation::Transact(all.into())), too_costly());
+    let update_all = Transact { compare: Vec::new(), then, otherwise: Vec::new() };
+    assert_eq!(
+        apply_within_budget(&mut state, Operation::Transact(update_all.into())),
+        too_costly()
+    );
     let first = read::record(&state.tables, state.now, &acme(), &kind(), &key(0)).unwrap();
     assert_eq!(first.version, 1);
 
@@ -438,9 +448,12 @@ fn large_records_are_refused_in_bulk_and_removed_in_steps() {
 
 #[test]
 fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
-    let mut state = with_full_keys();
+    let mut state = state_with_large_keys();
     for part in 0..20 {
-        assert_succeeds(&mut state, steps(10, |index| format!("COPY text {part}:{index}")));
+        assert_succeeds(
+            &mut state,
+            parse_commands(10, |index| format!("COPY text {part}:{index}")),
+        );
     }
 
     // Watching a paged collection is cheap, because only its metadata is read.
@@ -456,8 +469,11 @@ fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     assert_eq!(apply_within_budget(&mut state, Operation::RunKeys(Box::new(run))), too_costly());
 
     // After a flush, the sweep removes the large rows in a few steps.
-    assert_succeeds(&mut state, steps(1, |_| "FLUSHDB".to_owned()));
-    let steps = run_to_completion(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 }));
-    assert!((3..15).contains(&steps), "{steps}: each step removes the keys that it reads");
+    assert_succeeds(&mut state, parse_commands(1, |_| "FLUSHDB".to_owned()));
+    let step_count = run_to_completion(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 }));
+    assert!(
+        (3..15).contains(&step_count),
+        "{step_count}: each step removes the keys that it reads"
+    );
     assert!(state.tables.rows().all(|(_, row)| row.len() < 50_000));
 }

@@ -90,12 +90,12 @@ cut subject=frank",
 /// Runs the scripts around the command `jump`, and then `last_command`. Returns the resulting rows,
 /// except for cached replies and recorded clock jumps.
 fn rows_after_scripts(
-    [before, meanwhile]: [&str; 2],
+    [extra_before, extra_during]: [&str; 2],
     jump: &str,
-    end: &str,
+    last_command: &str,
 ) -> BTreeMap<Bytes, Bytes> {
     let mut story = Story::over(Memory::default());
-    let parts = [BEFORE_JUMP, before, jump, DURING_JUMP, meanwhile, end];
+    let parts = [BEFORE_JUMP, extra_before, jump, DURING_JUMP, extra_during, last_command];
     for line in parts.into_iter().flat_map(str::lines) {
         if !line.is_empty() {
             story.execute(line);
@@ -121,9 +121,9 @@ fn assert_jump_leaves_no_trace(extra_scripts: [&str; 2]) {
     for jump in ["clock +2h", "clock +2d", "clock +20d"] {
         let actual = rows_after_scripts(extra_scripts, jump, "back +0s");
         for (key, value) in &expected {
-            let line = inspect::json(key, value);
-            let other = actual.get(key).map(|value| inspect::json(key, value));
-            assert_eq!(other, Some(line), "after {jump}");
+            let expected_json = inspect::json(key, value);
+            let actual_json = actual.get(key).map(|value| inspect::json(key, value));
+            assert_eq!(actual_json, Some(expected_json), "after {jump}");
         }
         assert_eq!(expected.len(), actual.len(), "after {jump}");
     }
@@ -134,19 +134,19 @@ fn assert_jump_leaves_no_trace(extra_scripts: [&str; 2]) {
 #[test]
 fn sweep_handles_expiry_entries_moved_by_an_older_release() {
     let mut story = Story::over(Memory::default());
-    let mut records_after = |lines: &str| {
+    let mut run_and_count_records = |lines: &str| {
         for line in lines.split(", ") {
             story.execute(line);
         }
         story.store().rows().iter().filter(|(key, _)| inspect::kind_name(key) == "record").count()
     };
 
-    records_after("tenant acme, level 12, put session/a lifetime=30d, clock +50s, digest");
-    records_after("clock +5d, digest, back +0s, level 13");
+    run_and_count_records("tenant acme, level 12, put session/a lifetime=30d, clock +50s, digest");
+    run_and_count_records("clock +5d, digest, back +0s, level 13");
 
     // The record has a lifetime of 30 days, so it exists after 28 days and is gone after 33.
-    assert_eq!(records_after("clock +28d, digest, run 11, sweep 1000"), 1);
-    assert_eq!(records_after("clock +5d, digest, run 11, sweep 1000"), 0);
+    assert_eq!(run_and_count_records("clock +28d, digest, run 11, sweep 1000"), 1);
+    assert_eq!(run_and_count_records("clock +5d, digest, run 11, sweep 1000"), 0);
 }
 
 /// Reads the Redis keys of a story in the way that a Lua script on a node does.
@@ -166,10 +166,10 @@ impl KeySource for StoryKeySource<'_> {
 /// absent. That read must find data that only a clock jump has expired. Otherwise the deletion is
 /// lost, and the data returns when the clock is set back.
 #[test]
-fn entries_expired_by_a_clock_jump_can_still_be_deleted() {
+fn records_and_keys_expired_by_a_clock_jump_can_still_be_deleted() {
     let mut story = Story::over(Memory::default());
-    let before = ["tenant acme", "level 13", "put at/t lifetime=1h", "redis SET s 1 EX 100"];
-    for line in before.into_iter().chain(["clock +40d", "digest"]) {
+    let setup = ["tenant acme", "level 13", "put at/t lifetime=1h", "redis SET s 1 EX 100"];
+    for line in setup.into_iter().chain(["clock +40d", "digest"]) {
         story.execute(line);
     }
 

@@ -179,20 +179,22 @@ proptest! {
 }
 
 #[test]
-fn full_set_grows_after_upgrade_and_reads_stay_within_budget() {
+fn set_at_the_old_size_limit_grows_after_upgrade_and_reads_stay_within_budget() {
     let mut state = state_at_level(Level::OF_KEYS);
     let member = " #-padded-to-a-long-identifier";
-    let add = |part: usize| {
+    let sadd_command = |part: usize| {
         format!("SADD s{}", repeat_numbered(part * 4_000..(part + 1) * 4_000, member))
     };
 
     // Before the upgrade, a set must fit in one row, so the second batch is refused.
-    assert_eq!(run(&mut state, &add(0)), [RedisAnswer::Int(4_000)]);
-    assert!(format_reply(&run(&mut state, &add(1))[0]).contains("a value has at most"));
+    assert_eq!(run(&mut state, &sadd_command(0)), [RedisAnswer::Int(4_000)]);
+    assert!(format_reply(&run(&mut state, &sadd_command(1))[0]).contains("a value has at most"));
 
     // After the upgrade, the set is split into pages and keeps growing.
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
-    (1..8).for_each(|part| assert_eq!(run(&mut state, &add(part)), [RedisAnswer::Int(4_000)]));
+    (1..8).for_each(|part| {
+        assert_eq!(run(&mut state, &sadd_command(part)), [RedisAnswer::Int(4_000)])
+    });
 
     // Reads that need only a few members must not load the whole set.
     run(&mut state, "SADD few 7-padded-to-a-long-identifier");
@@ -209,9 +211,9 @@ fn full_set_grows_after_upgrade_and_reads_stay_within_budget() {
     }
 
     // `DEL` leaves the pages to the sweep, after which only the set `few` remains.
-    let before = rows(&state).len();
+    let row_count_before = rows(&state).len();
     run(&mut state, "DEL s");
-    assert_eq!(rows(&state).len(), before, "DEL should leave the pages to the sweep");
+    assert_eq!(rows(&state).len(), row_count_before, "DEL should leave the pages to the sweep");
     sweep(&mut state);
     assert_eq!(rows(&state).len(), 1);
 }
@@ -220,7 +222,7 @@ fn full_set_grows_after_upgrade_and_reads_stay_within_budget() {
 fn scan_returns_each_stable_member_once_despite_concurrent_writes() {
     let mut state = state_at_level(Level::KNOWN);
     let mut cursor = "0".to_owned();
-    let mut found = Vec::new();
+    let mut scanned_members = Vec::new();
 
     run(&mut state, &format!("SADD s{}", repeat_numbered(0..2_000, " stays#")));
     for step in 0.. {
@@ -231,23 +233,29 @@ fn scan_returns_each_stable_member_once_despite_concurrent_writes() {
         // The quoted strings of the reply are the next cursor, followed by the members.
         let mut texts = page.split('"').skip(1).step_by(2).map(str::to_owned);
         cursor = texts.next().unwrap();
-        found.extend(texts);
+        scanned_members.extend(texts);
         if cursor == "0" {
             assert!(step > 5);
             break;
         }
     }
 
-    assert_eq!((found.len(), std::collections::BTreeSet::from_iter(&found).len()), (2_000, 2_000));
+    assert_eq!(
+        (scanned_members.len(), std::collections::BTreeSet::from_iter(&scanned_members).len()),
+        (2_000, 2_000)
+    );
 }
 
 #[test]
 fn max_size_members_are_distinguished_by_their_last_byte() {
     let mut state = state_at_level(Level::KNOWN);
-    let start = "x".repeat(256 * 1024 - 1);
+    let common_prefix = "x".repeat(256 * 1024 - 1);
     for command in ["ZADD z 1", "ZREM z"] {
-        for last in "314059268".chars() {
-            assert_eq!(run(&mut state, &format!("{command} {start}{last}")), [true.into()]);
+        for last_byte in "314059268".chars() {
+            assert_eq!(
+                run(&mut state, &format!("{command} {common_prefix}{last_byte}")),
+                [true.into()]
+            );
         }
     }
 

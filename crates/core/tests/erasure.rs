@@ -98,16 +98,16 @@ pub fn create_personal_data(state: &mut State, name: &str, first_id: u64) {
 
 /// Counts the rows that contain `name`, by kind of row.
 pub fn count_rows_containing(state: &State, name: &str) -> BTreeMap<&'static str, usize> {
-    let mut found = BTreeMap::new();
+    let mut counts = BTreeMap::new();
     let contains_name =
         |bytes: &[u8]| bytes.windows(name.len()).any(|part| part == name.as_bytes());
 
     for (key, value) in state.tables.rows() {
         if contains_name(key) || contains_name(value) {
-            *found.entry(inspect::kind_name(key)).or_default() += 1;
+            *counts.entry(inspect::kind_name(key)).or_default() += 1;
         }
     }
-    found
+    counts
 }
 
 /// Runs one erasure step and returns the cursor for the next step, if any.
@@ -263,8 +263,9 @@ fn interrupted_erasure_keeps_logins_revoked() {
     // Run only the first step of the erasure, and then let two days pass.
     let cursor = erase_step(&mut state, "alice", None, 1);
     advance_and_sweep(&mut state, 2 * 86_400);
-    let cutoff = |state: &State| count_rows_containing(state, "alice").get("cutoff").copied();
-    assert_eq!(cutoff(&state), Some(1), "the cutoff must remain while her family exists");
+    let count_cutoffs =
+        |state: &State| count_rows_containing(state, "alice").get("cutoff").copied();
+    assert_eq!(count_cutoffs(&state), Some(1), "the cutoff must remain while her family exists");
     assert!(cursor.is_some());
 
     erase_all(&mut state, "alice", 1);
@@ -365,8 +366,8 @@ fn first_erasure_step_revokes_existing_logins() {
     let cursor = erase_step(&mut state, "alice", None, 1);
     assert!(cursor.is_some());
 
-    let update = RevokeFamily { family: FamilyId(number(1)), reason: None };
-    let done = state.execute(Operation::RevokeFamily(update)).unwrap();
+    let revocation = RevokeFamily { family: FamilyId(number(1)), reason: None };
+    let done = state.execute(Operation::RevokeFamily(revocation)).unwrap();
     assert_eq!(done, Done::Revoked { already: true }, "revoked by the first step");
 
     // A step with a cursor is refused for a subject whose erasure never started.

@@ -55,11 +55,11 @@ fn session(name: u64) -> Operation {
     }))
 }
 
-fn alice() -> Criteria {
+fn alice_criteria() -> Criteria {
     Criteria { subject: SubjectId::new("alice").ok(), ..Criteria::default() }
 }
 
-fn phone() -> Criteria {
+fn phone_criteria() -> Criteria {
     Criteria { device: DeviceId::new("phone").ok(), ..Criteria::default() }
 }
 
@@ -94,7 +94,7 @@ fn changes(state: &State) -> Vec<Change> {
 }
 
 /// Returns the sorted ids of the sessions that the feed reports as ended, including duplicates.
-fn logouts(state: &State) -> Vec<u64> {
+fn logged_out_sessions(state: &State) -> Vec<u64> {
     let mut names = Vec::new();
     for change in changes(state) {
         if let Change::Ended(ended) = change {
@@ -117,9 +117,9 @@ fn logout_event_is_sent_once_and_only_for_revoked_sessions() {
     for revocation in [
         RevokeWhere::default(),
         RevokeWhere { all_users: true, ..RevokeWhere::default() },
-        RevokeWhere { matching: phone(), ..RevokeWhere::default() },
-        RevokeWhere { matching: alice(), ..RevokeWhere::default() },
-        RevokeWhere { matching: alice(), except, ..RevokeWhere::default() },
+        RevokeWhere { matching: phone_criteria(), ..RevokeWhere::default() },
+        RevokeWhere { matching: alice_criteria(), ..RevokeWhere::default() },
+        RevokeWhere { matching: alice_criteria(), except, ..RevokeWhere::default() },
     ] {
         let mut state = upgraded_state();
         add_stream(&mut state);
@@ -127,19 +127,23 @@ fn logout_event_is_sent_once_and_only_for_revoked_sessions() {
 
         // Only the revocation by device leaves the feed incomplete until its sweep has run.
         state.execute(Operation::RevokeWhere(Box::new(revocation.clone()))).unwrap();
-        let views_wait = feed::is_incomplete(&state.tables, &acme()).unwrap();
-        assert_eq!(views_wait, revocation.matching.device.is_some(), "{revocation:?}");
+        let is_feed_incomplete = feed::is_incomplete(&state.tables, &acme()).unwrap();
+        assert_eq!(is_feed_incomplete, revocation.matching.device.is_some(), "{revocation:?}");
 
         // A session that is created after the revocation must not be reported.
         state.execute(session(SESSION_COUNT)).unwrap();
         finish_sweeps(&mut state);
-        let first = revocation.except.sessions.len() as u64;
-        assert_eq!(logouts(&state), Vec::from_iter(first..SESSION_COUNT), "{revocation:?}");
+        let first_revoked = revocation.except.sessions.len() as u64;
+        assert_eq!(
+            logged_out_sessions(&state),
+            Vec::from_iter(first_revoked..SESSION_COUNT),
+            "{revocation:?}"
+        );
     }
 }
 
 #[test]
-fn repeated_revocations_share_one_report_that_misses_no_session() {
+fn repeated_revocations_report_each_ended_session_exactly_once() {
     let mut state = upgraded_state();
     add_stream(&mut state);
     state.execute_batch((5..SESSION_COUNT).map(session).collect());
@@ -150,11 +154,11 @@ fn repeated_revocations_share_one_report_that_misses_no_session() {
 
     assert_eq!(count_rows(&state, "report"), 1);
     finish_sweeps(&mut state);
-    assert_eq!(logouts(&state), Vec::from_iter(0..SESSION_COUNT));
+    assert_eq!(logged_out_sessions(&state), Vec::from_iter(0..SESSION_COUNT));
 }
 
 #[test]
-fn device_revocation_ends_legacy_session_before_and_after_backfill() {
+fn device_revocation_ends_a_pre_upgrade_session_whether_or_not_it_is_indexed() {
     for is_indexed in [false, true] {
         let mut state = State::new();
         state.execute(Operation::RaiseLevel(Level::RELEASE_0_3)).unwrap();
@@ -168,9 +172,9 @@ fn device_revocation_ends_legacy_session_before_and_after_backfill() {
             finish_sweeps(&mut state);
         }
 
-        revoke(&mut state, phone());
+        revoke(&mut state, phone_criteria());
         finish_sweeps(&mut state);
-        assert_eq!(logouts(&state), [7]);
+        assert_eq!(logged_out_sessions(&state), [7]);
         let session = SessionId::new("7").unwrap();
         assert!(changes(&state).contains(&Change::SessionEnded { session }));
     }
@@ -178,12 +182,12 @@ fn device_revocation_ends_legacy_session_before_and_after_backfill() {
 
 /// Returns a state with the two kinds of logins that the feed indexes: a session with a device, and
 /// a family created by token exchange. Both expire within an hour.
-fn with_indexed_logins() -> State {
+fn state_with_indexed_logins() -> State {
     let mut state = upgraded_state();
     let lifetime = Some(DurationMs::from_secs(3_600));
-    let Operation::CreateSession(mut short) = session(0) else { unreachable!() };
-    short.lifetime = lifetime;
-    state.execute(Operation::CreateSession(short)).unwrap();
+    let Operation::CreateSession(mut short_session) = session(0) else { unreachable!() };
+    short_session.lifetime = lifetime;
+    state.execute(Operation::CreateSession(short_session)).unwrap();
 
     state.execute(family(|parent| parent.lifetime = lifetime)).unwrap();
     let child = family(|child| {
@@ -195,8 +199,8 @@ fn with_indexed_logins() -> State {
 }
 
 /// Returns a state that contains every kind of row that only the feed uses.
-pub fn with_all_rows() -> State {
-    let mut state = with_indexed_logins();
+pub fn state_with_all_feed_rows() -> State {
+    let mut state = state_with_indexed_logins();
 
     // Let an event expire, so that the feed records where its retained history starts.
     revoke(&mut state, Criteria { client: ClientId::new("other").ok(), ..Criteria::default() });
@@ -204,26 +208,26 @@ pub fn with_all_rows() -> State {
 
     // Revoke more sessions than one command can report, which leaves a pending report.
     state.execute_batch((1..SESSION_COUNT).map(session).collect());
-    revoke(&mut state, phone());
+    revoke(&mut state, phone_criteria());
     state
 }
 
 #[test]
 fn index_entries_are_removed_with_expired_and_with_erased_logins() {
-    let entries = |state: &State| {
+    let count_index_entries = |state: &State| {
         ["exchange", "exchange_index", "device_session"].map(|kind| count_rows(state, kind))
     };
 
-    let mut state = with_indexed_logins();
-    assert_eq!(entries(&state), [1, 3, 1]);
+    let mut state = state_with_indexed_logins();
+    assert_eq!(count_index_entries(&state), [1, 3, 1]);
     advance_hours(&mut state, 27);
-    assert_eq!(entries(&state), [0; 3]);
+    assert_eq!(count_index_entries(&state), [0; 3]);
 
-    let mut state = with_indexed_logins();
+    let mut state = state_with_indexed_logins();
     let subject = SubjectId::new("alice").unwrap();
     let erase = EraseSubject { tenant: acme(), subject, place: None, rows_max: 1_000 };
     state.execute(Operation::EraseSubject(Box::new(erase))).unwrap();
-    assert_eq!(entries(&state), [0; 3]);
+    assert_eq!(count_index_entries(&state), [0; 3]);
 }
 
 #[test]
@@ -236,7 +240,7 @@ fn events_are_retained_for_a_week_for_an_offline_receiver() {
     };
 
     // The receiver never acknowledges this event, which is removed after exactly a week.
-    revoke(&mut state, alice());
+    revoke(&mut state, alice_criteria());
     advance_hours(&mut state, 7 * 24 - 1);
     assert_eq!((changes(&state).len(), has_missed(&state)), (1, false));
     advance_hours(&mut state, 1);
@@ -246,10 +250,10 @@ fn events_are_retained_for_a_week_for_an_offline_receiver() {
 /// The horizon describes the oldest access tokens that a view can check. A longer token lifetime
 /// must not move it back, because the feed has already removed older events.
 #[test]
-fn a_raised_access_ttl_leaves_the_horizon_at_the_last_removed_event() {
+fn raising_the_access_ttl_does_not_make_views_cover_removed_events() {
     let mut state = upgraded_state();
-    revoke(&mut state, alice());
-    let revoked = state.machine.meta().position;
+    revoke(&mut state, alice_criteria());
+    let revocation_position = state.machine.meta().position;
 
     // A new stream doesn't retain events from before its creation.
     add_stream(&mut state);
@@ -263,5 +267,8 @@ fn a_raised_access_ttl_leaves_the_horizon_at_the_last_removed_event() {
     // The expected time includes the five seconds that are allowed for clock skew.
     let mut cursor = HorizonCursor::default();
     let horizon = cursor.advance(&state.tables, state.machine.meta(), &acme(), state.now).unwrap();
-    assert_eq!((horizon.position, horizon.issued_at), (revoked, T0.plus(DurationMs(5_000))));
+    assert_eq!(
+        (horizon.position, horizon.issued_at),
+        (revocation_position, T0.plus(DurationMs(5_000)))
+    );
 }

@@ -186,7 +186,7 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
     let set = SetRecordKind { kind: kind.clone(), settings, logins: None };
     let look_up = LookUpRecord { kind: kind.clone(), by, guesser };
     let delete = DeleteRecord { kind: kind.clone(), key, version: Some(1), created: None };
-    let cut = DeleteRecords { kind: kind.clone(), index: KeyDigest([0xc1; 16]) };
+    let delete_by_index = DeleteRecords { kind: kind.clone(), index: KeyDigest([0xc1; 16]) };
     let collect = CollectExpired { kind: kind.clone(), before: TIMESTAMP, rows_max: 10 };
 
     vec![
@@ -194,7 +194,7 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
         ("put record", Operation::PutRecord(Box::new(put_record(Some(DurationMs::from_secs(60)))))),
         ("look up record", Operation::LookUpRecord(look_up)),
         ("delete record", Operation::DeleteRecord(delete)),
-        ("delete records", Operation::DeleteRecords(cut)),
+        ("delete records", Operation::DeleteRecords(delete_by_index)),
         ("collect expired", Operation::CollectExpired(collect)),
         ("consume", Operation::Consume(Box::new(consume()))),
         (
@@ -243,7 +243,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
     let revoke = RevokeFamily { family: FamilyId([0xfb; 16]), reason: Some(Arc::from("why")) };
     let matching =
         Criteria { subject: Some(SubjectId::new("bob").unwrap()), ..Criteria::default() };
-    let cut = Box::new(RevokeWhere { matching, ..RevokeWhere::default() });
+    let revoke_where = Box::new(RevokeWhere { matching, ..RevokeWhere::default() });
     let client = ClientId::new("web").unwrap();
     let subject = SubjectId::new("carol").unwrap();
     let reauthenticate = RequireReauthentication { subject, reason: Some(Arc::from("risk")) };
@@ -272,7 +272,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
     let what = Suspendable::Client(ClientId::new("tv").unwrap());
     let suspend = Suspend { what, reason: Some(Arc::from("abuse")) };
     let family = FamilyId([0xfc; 16]);
-    let bound = CreateFamily { family, session: Some(session.clone()), ..create() };
+    let bound_family = CreateFamily { family, session: Some(session.clone()), ..create() };
 
     let mut operations = vec![
         ("create tenant", Operation::CreateTenant(tenant)),
@@ -288,7 +288,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("update family", Operation::UpdateFamily(Box::new(update))),
         ("revoke family", Operation::RevokeFamily(revoke)),
         ("revoke token", Operation::RevokeToken(RevokeToken { token: token(9).into(), client })),
-        ("revoke where", Operation::RevokeWhere(cut)),
+        ("revoke where", Operation::RevokeWhere(revoke_where)),
         ("sweep", Operation::Sweep(Sweep { rows_max: 10 })),
         ("digest", Operation::DigestAt),
         ("require reauthentication", Operation::RequireReauthentication(reauthenticate)),
@@ -303,15 +303,15 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("end session", Operation::EndSession(EndSession { session, reason: None })),
         ("suspend", Operation::Suspend(suspend)),
         ("resume", Operation::Resume(Resume { what: Suspendable::Tenant })),
-        ("create bound family", Operation::CreateFamily(Box::new(bound))),
+        ("create bound family", Operation::CreateFamily(Box::new(bound_family))),
     ];
     operations.extend(record_operations());
     operations.push(("revoke access token", Operation::RevokeAccessToken(revoke_access_token())));
     operations.push(("transact", Operation::Transact(Box::new(transact()))));
     operations.push(("set clock back", Operation::SetClockBack(SetClockBack { to: TIMESTAMP })));
     operations.push(("set identity", Operation::SetIdentity(Box::new(set_identity(ROLES)))));
-    let named = NameMember { member: 1, name: Some(Arc::from("node1.example")) };
-    operations.push(("name member", Operation::NameMember(named)));
+    let name_member = NameMember { member: 1, name: Some(Arc::from("node1.example")) };
+    operations.push(("name member", Operation::NameMember(name_member)));
     operations
 }
 
@@ -319,7 +319,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
 /// fields set, and of the operations that were added with them. They are ordered by encoding tag.
 fn extended_operations() -> Vec<(&'static str, Operation)> {
     let grant = || Some(GrantId::new("consent-1").unwrap());
-    let RecordKey { kind, key } = source();
+    let RecordKey { kind, key } = example_record_key();
     let family = FamilyId([0xfd; 16]);
     let create = CreateFamily {
         family,
@@ -351,7 +351,7 @@ fn extended_operations() -> Vec<(&'static str, Operation)> {
     put.idle = Some(DurationMs::from_secs(60));
     let derived = PutRecord {
         key: KeyDigest([0xc4; 16]),
-        made_from: Some(source()),
+        made_from: Some(example_record_key()),
         preconditions: Vec::new(),
         ..put.clone()
     };
@@ -381,7 +381,7 @@ fn extended_operations() -> Vec<(&'static str, Operation)> {
 }
 
 /// Returns the kind and key of the record that `put_record` stores.
-fn source() -> RecordKey {
+fn example_record_key() -> RecordKey {
     let Consume { kind, key, .. } = consume();
     RecordKey { kind, key }
 }
@@ -394,11 +394,11 @@ fn extended_operation_encodings_are_stable() {
         .iter()
         .filter_map(|(_, operation)| Part::try_from(operation.clone()).ok())
         .collect();
-    let all = Transact { compare: Vec::new(), then: parts, otherwise: Vec::new() };
-    let all = ("transact", Operation::Transact(Box::new(all)));
-    let support = Operation::SetIdentity(Box::new(set_identity(&[Role::Support])));
-    let last = [all, ("set identity", support)];
-    let entries: Vec<_> = operations.iter().cloned().chain(last).enumerate().collect();
+    let transaction = Transact { compare: Vec::new(), then: parts, otherwise: Vec::new() };
+    let named_transaction = ("transact", Operation::Transact(Box::new(transaction)));
+    let set_support_role = Operation::SetIdentity(Box::new(set_identity(&[Role::Support])));
+    let extra_operations = [named_transaction, ("set identity", set_support_role)];
+    let entries: Vec<_> = operations.iter().cloned().chain(extra_operations).enumerate().collect();
     let entries =
         entries.into_iter().map(|(index, (name, operation))| (name, entry(index, operation)));
     let entries: Vec<_> = entries.collect();
@@ -420,13 +420,13 @@ fn extended_operation_encodings_are_stable() {
         key: KeyMaterial([7; 32]),
         reuse_name: false,
     };
-    let first = [
+    let setup = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_GRANTS),
         Operation::CreateFamily(Box::new(CreateFamily { cap: None, ..create() })),
     ];
     let mut replies = ReplyCollector(Vec::new());
-    let steps = first.into_iter().chain(operations.into_iter().map(|(_, operation)| operation));
+    let steps = setup.into_iter().chain(operations.into_iter().map(|(_, operation)| operation));
     for (index, operation) in steps.enumerate() {
         let entry = entry(60 + index, operation);
         machine.apply(&mut tables, LogIndex(index as u64 + 1), &entry, &mut replies).unwrap();
@@ -552,25 +552,25 @@ fn populated_state() -> (Machine, MemTables) {
     // generation each time.
     let order = [0, 2, 3, 4, 5, 5, 5, 5, 5, 5, 7, 10, 13, 20, 21, 25, 22, 23];
     let mut replies = ReplyCollector(Vec::new());
-    for (step, operation) in order.into_iter().enumerate() {
-        let what = match operation {
+    for (step, operation_index) in order.into_iter().enumerate() {
+        let next_operation = match operation_index {
             5 => Operation::Rotate(Box::new(rotate(step as u64 - 4))),
             other => operations().swap_remove(other).1,
         };
         let index = LogIndex(step as u64 + 1);
-        machine.apply(&mut tables, index, &entry(step, what), &mut replies).unwrap();
+        machine.apply(&mut tables, index, &entry(step, next_operation), &mut replies).unwrap();
     }
 
     // Add a held lock with a waiter and a result, and a revoked access token.
     let next_index = order.len() as u64 + 1;
-    let rest = [
+    let extra_operations = [
         Operation::Acquire(acquire("a", 0)),
         Operation::Acquire(acquire("b", 60_000)),
         Operation::Publish(publish(next_index)),
         Operation::RevokeAccessToken(revoke_access_token()),
     ];
-    for (offset, what) in (0..).zip(rest) {
-        let entry = entry(40 + offset, what);
+    for (offset, operation) in (0..).zip(extra_operations) {
+        let entry = entry(40 + offset, operation);
         let index = LogIndex(next_index + offset as u64);
         machine.apply(&mut tables, index, &entry, &mut replies).unwrap();
     }
@@ -662,7 +662,7 @@ fn level_encoding_is_stable() {
 fn identity_and_member_name_encodings_are_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
-    let named = NameMember { member: 1, name: Some(Arc::from("node1.example")) };
+    let name_member = NameMember { member: 1, name: Some(Arc::from("node1.example")) };
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
@@ -672,7 +672,7 @@ fn identity_and_member_name_encodings_are_stable() {
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_IDENTITIES),
         Operation::SetIdentity(Box::new(set_identity(ROLES))),
-        Operation::NameMember(named),
+        Operation::NameMember(name_member),
     ];
 
     for (index, operation) in (1..).zip(steps) {
@@ -893,8 +893,8 @@ fn issuer_and_stream_encodings_are_stable() {
         let key = hex::decode(key).unwrap();
         let value = hex::decode(value).unwrap().into();
         let json = inspect::json(&key, &value);
-        let hidden = !json.contains("secret") && !json.contains("165");
-        assert!(hidden && !json.contains("damaged"), "{json}");
+        let hides_secrets = !json.contains("secret") && !json.contains("165");
+        assert!(hides_secrets && !json.contains("damaged"), "{json}");
     }
 }
 
@@ -973,10 +973,10 @@ fn local_checks_setting_encoding_is_stable() {
     let mut tables = MemTables::new();
     let mut lines = Vec::new();
     let [first, second] = ["session", "at"].map(|kind| RecordKind::new(kind).unwrap());
-    let all =
+    let changes =
         [SetLocalChecks::Off, SetLocalChecks::On(vec![first]), SetLocalChecks::AddKind(second)];
 
-    for (step, set) in all.into_iter().enumerate() {
+    for (step, set) in changes.into_iter().enumerate() {
         let index = LogIndex(step as u64 + 1);
         let entry = entry(step, Operation::SetLocalChecks(set));
         machine.apply(&mut tables, index, &entry, &mut ReplyCollector(Vec::new())).unwrap();
@@ -988,8 +988,8 @@ fn local_checks_setting_encoding_is_stable() {
 }
 
 #[test]
-fn report_and_report_index_encodings_are_stable() {
-    let state = crate::feed::with_all_rows();
+fn feed_report_and_index_row_encodings_are_stable() {
+    let state = crate::feed::state_with_all_feed_rows();
     let first_row = |kind: &str| {
         let mut rows = state.tables.rows();
         let (key, value) = rows.find(|(key, _)| inspect::kind_name(key) == kind).expect(kind);
@@ -1151,14 +1151,14 @@ fn revoked_unknown_tokens_row_is_stable_and_bounded() {
         reuse_name: false,
     };
 
-    let revoke = |last: u8| {
-        let token = Presented::Opaque(SecretDigest(u128::from(last).to_be_bytes()));
+    let revoke = |last_byte: u8| {
+        let token = Presented::Opaque(SecretDigest(u128::from(last_byte).to_be_bytes()));
         Operation::RevokeToken(RevokeToken { token, client: ClientId::new("web").unwrap() })
     };
 
-    let first = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS)];
+    let setup = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS)];
     let mut replies = ReplyCollector(Vec::new());
-    for (step, operation) in first.into_iter().chain((0..20).map(revoke)).enumerate() {
+    for (step, operation) in setup.into_iter().chain((0..20).map(revoke)).enumerate() {
         let index = LogIndex(step as u64 + 1);
         machine.apply(&mut tables, index, &entry(step, operation), &mut replies).unwrap();
     }
@@ -1208,19 +1208,24 @@ fn status_list_indices_are_evenly_spread_and_stable() {
 
     // Divide the list into 16 equal ranges. Each should get about 62 of the 1,000 tokens.
     let index = |reply: &Reply| match &reply.outcome {
-        Ok(Done::AccessTokenTracked(place)) => place.index,
+        Ok(Done::AccessTokenTracked(reference)) => reference.index,
         other => panic!("{other:?}"),
     };
     let indices: Vec<u32> = replies.0[3..].iter().map(index).collect();
-    let mut parts = [0; 16];
-    indices.iter().for_each(|index| parts[*index as usize >> 16] += 1);
-    assert!(parts.iter().all(|tokens| (30..100).contains(tokens)), "{parts:?}");
+    let mut tokens_per_range = [0; 16];
+    indices.iter().for_each(|index| tokens_per_range[*index as usize >> 16] += 1);
+    assert!(
+        tokens_per_range.iter().all(|tokens| (30..100).contains(tokens)),
+        "{tokens_per_range:?}"
+    );
 
-    let first = indices.iter().take(20).enumerate();
-    let mut lines: Vec<_> =
-        first.map(|(number, value)| (format!("index {number}"), value.to_string())).collect();
-    let places = tables.rows().find(|(key, _)| inspect::kind_name(key) == "tracked").unwrap();
-    lines.push((hex::encode(places.0), hex::encode(places.1)));
+    let first_indices = indices.iter().take(20).enumerate();
+    let mut lines: Vec<_> = first_indices
+        .map(|(number, value)| (format!("index {number}"), value.to_string()))
+        .collect();
+    let allocation_row =
+        tables.rows().find(|(key, _)| inspect::kind_name(key) == "tracked").unwrap();
+    lines.push((hex::encode(allocation_row.0), hex::encode(allocation_row.1)));
     golden("status-lists-1.txt", &lines);
 }
 
@@ -1278,9 +1283,9 @@ fn clock_jump_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let raise = entry(0, Operation::RaiseLevel(Level::OF_CLOCK));
-    let mut later = entry(1, Operation::DigestAt);
-    later.stamp = later.stamp.plus(DurationMs::from_secs(3_600));
-    for (index, entry) in (1..).zip([raise, later]) {
+    let mut entry_after_jump = entry(1, Operation::DigestAt);
+    entry_after_jump.stamp = entry_after_jump.stamp.plus(DurationMs::from_secs(3_600));
+    for (index, entry) in (1..).zip([raise, entry_after_jump]) {
         machine
             .apply(&mut tables, LogIndex(index), &entry, &mut ReplyCollector(Vec::new()))
             .unwrap();
@@ -1337,12 +1342,12 @@ fn only_canonical_token_text_is_accepted() {
     // A token has 79 bytes, so its last base64 character carries two data bits and four padding
     // bits. The padding must be zero, which leaves four valid characters, including the original
     // one.
-    let last = text.len() - 1;
+    let last_offset = text.len() - 1;
     let others =
         ('A'..='Z').chain('a'..='z').chain('0'..='9').chain(['-', '_', '+', '/', '.', 'é']);
     let others = others.filter(|other| !text.ends_with(*other));
-    let accepted =
-        others.filter(|other| NativeToken::parse(&format!("{}{other}", &text[..last])).is_ok());
+    let accepted = others
+        .filter(|other| NativeToken::parse(&format!("{}{other}", &text[..last_offset])).is_ok());
     assert_eq!(accepted.count(), 3, "only three other characters have zero padding bits");
 }
 
@@ -1364,11 +1369,17 @@ fn debug_output_hides_secrets() {
 #[test]
 fn mac_depends_on_every_input() {
     let key = |byte| KeyMaterial([byte; 32]);
-    let other = TenantId::new("acm").unwrap();
+    let other_tenant = TenantId::new("acm").unwrap();
     let macs = [
         mac::compute(&key(1), &acme(), FamilyId([1; 16]), Generation(1), SecretDigest([1; 16])),
         mac::compute(&key(2), &acme(), FamilyId([1; 16]), Generation(1), SecretDigest([1; 16])),
-        mac::compute(&key(1), &other, FamilyId([1; 16]), Generation(1), SecretDigest([1; 16])),
+        mac::compute(
+            &key(1),
+            &other_tenant,
+            FamilyId([1; 16]),
+            Generation(1),
+            SecretDigest([1; 16]),
+        ),
         mac::compute(&key(1), &acme(), FamilyId([2; 16]), Generation(1), SecretDigest([1; 16])),
         mac::compute(&key(1), &acme(), FamilyId([1; 16]), Generation(2), SecretDigest([1; 16])),
         mac::compute(&key(1), &acme(), FamilyId([1; 16]), Generation(1), SecretDigest([2; 16])),
@@ -1401,21 +1412,21 @@ fn stored_tenant_keys_verify_token_macs() {
 
 #[test]
 fn malformed_bytes_fail_to_decode_with_a_specific_error() {
-    let good = codec::encode_entry(&entry(1, Operation::DigestAt));
+    let valid_bytes = codec::encode_entry(&entry(1, Operation::DigestAt));
     assert!(matches!(codec::decode_entry(&[]), Err(DecodeError::Empty)));
     assert!(matches!(codec::decode_entry(&[4, 0]), Err(DecodeError::Format { found: 4 })));
-    let longer = [&good[..], &[0]].concat();
+    let longer = [&valid_bytes[..], &[0]].concat();
     assert!(matches!(codec::decode_entry(&longer), Err(DecodeError::Trailing { excess: 1 })));
-    let shorter = &good[..good.len() - 1];
+    let shorter = &valid_bytes[..valid_bytes.len() - 1];
     assert!(matches!(codec::decode_entry(shorter), Err(DecodeError::Malformed(_))));
-    let max = good.len() - 1;
-    assert!(matches!(codec::decode::<Entry>(&good, max), Err(DecodeError::TooLarge { .. })));
+    let max = valid_bytes.len() - 1;
+    assert!(matches!(codec::decode::<Entry>(&valid_bytes, max), Err(DecodeError::TooLarge { .. })));
 
     // The decoder must not trust a huge length prefix. The marker 253 introduces a 64-bit length.
-    let claims = [&[1][..], &[253], &[0xff; 8]].concat();
-    assert!(codec::decode::<Bytes>(&claims, 100).is_err());
-    assert!(codec::decode::<String>(&claims, 100).is_err());
-    assert!(codec::decode::<Vec<u64>>(&claims, 100).is_err());
+    let huge_length = [&[1][..], &[253], &[0xff; 8]].concat();
+    assert!(codec::decode::<Bytes>(&huge_length, 100).is_err());
+    assert!(codec::decode::<String>(&huge_length, 100).is_err());
+    assert!(codec::decode::<Vec<u64>>(&huge_length, 100).is_err());
 
     // Decoding validates identifiers, too.
     for bad in ["", "a\nb", &"x".repeat(257)] {

@@ -198,18 +198,18 @@ fn owner_is_derived_from_the_final_value() {
         ("HSET s id alice x 1 ; HDEL s id", "nobody"),
     ] {
         for entries in [PLAIN_RULES, PREFIX_RULES] {
-            let mut together = App::new(entries);
-            let mut singly = App::new(entries);
-            together.run(lines);
-            lines.split(" ; ").for_each(|line| drop(singly.run(line)));
-            assert_eq!([together.owner("s"), singly.owner("s")], [owner; 2], "{lines}");
+            let mut batched_app = App::new(entries);
+            let mut unbatched_app = App::new(entries);
+            batched_app.run(lines);
+            lines.split(" ; ").for_each(|line| drop(unbatched_app.run(line)));
+            assert_eq!([batched_app.owner("s"), unbatched_app.owner("s")], [owner; 2], "{lines}");
         }
     }
 }
 
 #[test]
 fn unparsable_value_keeps_its_owner_and_is_counted() {
-    for (first, then) in [
+    for (login, overwrite) in [
         ("SET s @alice", "SET s compressed"),
         ("SET s @alice", r#"MSET s {"id":"bob""#),
         ("SET s @alice", "APPEND s x"),
@@ -218,8 +218,12 @@ fn unparsable_value_keeps_its_owner_and_is_counted() {
         ("HSET s data @alice", "HSET s data compressed typed @bob"),
     ] {
         let mut app = App::new(PLAIN_RULES);
-        assert_eq!(app.run(first).unreadable, 0);
-        assert_eq!((app.run(then).unreadable, app.owner("s")), (1, "alice".into()), "{then}");
+        assert_eq!(app.run(login).unreadable, 0);
+        assert_eq!(
+            (app.run(overwrite).unreadable, app.owner("s")),
+            (1, "alice".into()),
+            "{overwrite}"
+        );
     }
 
     // Without a prefix in the rule, a number is not assumed to be a session.
@@ -259,28 +263,29 @@ fn logout_removes_only_keys_owned_solely_by_the_user() {
 #[test]
 fn late_save_is_dropped_regardless_of_intervening_commands() {
     let terminations: [fn(&mut App); 3] = [|app| _ = app.revoke(), App::erase, App::restore];
-    let between = ["GET s", "DEL s", "HSET s seen 1", "SET s {}", "SET s @bob", "FLUSHDB"];
+    let intervening_commands =
+        ["GET s", "DEL s", "HSET s seen 1", "SET s {}", "SET s @bob", "FLUSHDB"];
     for (entries, time) in
         [(PLAIN_RULES, DurationMs::from_secs(9)), (PREFIX_RULES, DurationMs(29 * DAY.0))]
     {
-        for (number, end) in terminations.iter().enumerate() {
-            for line in between {
+        for (number, end_session) in terminations.iter().enumerate() {
+            for line in intervening_commands {
                 let mut app = App::new(entries);
                 app.run("SET s @alice EX 5 ; SET s2 @bob");
-                end(&mut app);
+                end_session(&mut app);
                 app.run(line);
                 app.advance_and_sweep(time);
 
-                let before = app.owner("s");
+                let owner_before = app.owner("s");
                 let is_stored =
                     line == "SET s @bob" || line == "SET s {}" && entries == PLAIN_RULES;
-                assert_eq!(before != "gone", is_stored, "{number}, {line}");
+                assert_eq!(owner_before != "gone", is_stored, "{number}, {line}");
 
                 // Each late save is dropped, and leaves the key as it was.
                 for late in ["SET s @alice EX 900", "DEL t ; HSET t id alice ; RENAME t s"] {
                     let result = app.run(late);
                     let case = format!("{entries:?}, end {number}, {line}, {late}");
-                    assert_eq!((result.late, app.owner("s")), (1, before.clone()), "{case}");
+                    assert_eq!((result.late, app.owner("s")), (1, owner_before.clone()), "{case}");
                 }
 
                 // Bob's session survives, except after a flush or the restore (termination 2).
@@ -296,12 +301,12 @@ fn late_save_is_dropped_regardless_of_intervening_commands() {
 fn late_save_is_dropped_when_logout_precedes_revocation() {
     let terminations: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
     for logout in ["DEL s", "SET s {}", "SET s @bob", "RENAME s t", "FLUSHDB"] {
-        for (entries, end) in [PLAIN_RULES, PREFIX_RULES].into_iter().zip(terminations) {
+        for (entries, end_session) in [PLAIN_RULES, PREFIX_RULES].into_iter().zip(terminations) {
             let mut app = App::new(entries);
             app.run("SET s @alice");
             app.run(logout);
             app.advance_and_sweep(DurationMs(1));
-            end(&mut app);
+            end_session(&mut app);
 
             assert_eq!(app.run("SET s @alice").late, 1, "{logout}");
             assert_eq!(app.run("SET s {}").late, 0, "{logout}: the browser keeps its session");
@@ -322,12 +327,12 @@ fn late_save_is_dropped_when_session_was_revoked_during_clock_jump() {
         |app| _ = (app.revoke(), app.run("DEL s")),
         |app| _ = (app.run("DEL s"), app.revoke()),
     ];
-    for (number, end) in terminations.into_iter().enumerate() {
+    for (number, end_session) in terminations.into_iter().enumerate() {
         let mut app = App::new(PREFIX_RULES);
         app.run("SET s @alice EX 3600");
         app.state.now = app.state.now.plus(DAY);
 
-        end(&mut app);
+        end_session(&mut app);
         assert_eq!(app.run("SET s @alice EX 3600").late, 1, "end {number}");
     }
 }
@@ -335,13 +340,13 @@ fn late_save_is_dropped_when_session_was_revoked_during_clock_jump() {
 #[test]
 fn clock_jump_does_not_unblock_a_revoked_key_name() {
     let terminations: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
-    for (entries, end) in [PLAIN_RULES, PREFIX_RULES]
+    for (entries, end_session) in [PLAIN_RULES, PREFIX_RULES]
         .into_iter()
-        .flat_map(|rules| terminations.map(|end| (rules, end)))
+        .flat_map(|rules| terminations.map(|end_session| (rules, end_session)))
     {
         let mut app = App::new(entries);
         app.run("SET s @alice EX 3600");
-        end(&mut app);
+        end_session(&mut app);
 
         app.state.now = app.state.now.plus(DurationMs(40 * DAY.0));
         app.run("DEL s");
@@ -397,7 +402,7 @@ fn every_kind_of_logout_blocks_a_unique_key_name_for_an_hour() {
 }
 
 #[test]
-fn a_late_change_does_not_bring_back_parts_of_a_deleted_hash() {
+fn late_hash_update_does_not_recreate_a_deleted_session() {
     let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("HSET s id alice");
     app.run("DEL s");
@@ -409,14 +414,14 @@ fn flush_impersonation_and_rule_change_do_not_block_a_unique_key_name() {
     for (line, entries) in
         [("FLUSHDB", UNIQUE_NAME_RULES), ("SET s @bob", UNIQUE_NAME_RULES), ("DEL s", PREFIX_RULES)]
     {
-        for sweeps in [false, true] {
+        for should_sweep in [false, true] {
             let mut app = App::new(UNIQUE_NAME_RULES);
             app.run("SET s @alice EX 5");
             app.run(line);
             app.configure(entries);
 
             app.state.now = app.state.now.plus(DurationMs::from_secs(6));
-            if sweeps {
+            if should_sweep {
                 app.advance_and_sweep(DurationMs(1));
             }
 
@@ -428,8 +433,8 @@ fn flush_impersonation_and_rule_change_do_not_block_a_unique_key_name() {
 
 #[test]
 fn a_user_who_is_revoked_while_impersonating_others_cannot_switch_back() {
-    let ends: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
-    for end in ends {
+    let terminations: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
+    for end_session in terminations {
         let mut app = App::new(UNIQUE_NAME_RULES);
         app.run("SET s @alice");
 
@@ -439,7 +444,7 @@ fn a_user_who_is_revoked_while_impersonating_others_cannot_switch_back() {
         }
 
         app.advance_and_sweep(DurationMs::from_secs(2 * 60 * 60));
-        end(&mut app);
+        end_session(&mut app);
         app.advance_and_sweep(DurationMs::from_secs(20 * 24 * 60 * 60));
         assert_eq!(app.run("SET s @alice").late, 1);
         assert_eq!(app.owner("s"), "user11");
@@ -475,7 +480,7 @@ const EXPIRING_LOGIN: &str = "HSET s id alice cart 1 ; HEXPIRE s 5 FIELDS 1 id";
 fn outcome_while_suspended(login: &str, line: &str, atomic: bool) -> &'static str {
     let mut app = App::new(PREFIX_RULES);
     app.run(login);
-    let session = [app.rows("redis_key"), app.rows("redis_page")].concat();
+    let session_rows = [app.rows("redis_key"), app.rows("redis_page")].concat();
 
     // Create the source keys for commands such as `RENAME` and `SMOVE`.
     app.run("SET text {} ; RPUSH list 1 ; SADD members 1");
@@ -485,7 +490,7 @@ fn outcome_while_suspended(login: &str, line: &str, atomic: bool) -> &'static st
     let result = app.try_run(line, atomic).unwrap();
     let rows = [app.rows("redis_key"), app.rows("redis_page")].concat();
     let refusal = RedisAnswer::from(RedisError::OwnerSuspended);
-    if !session.iter().all(|row| rows.contains(row)) {
+    if !session_rows.iter().all(|row| rows.contains(row)) {
         "ended"
     } else if result.refused == Some(RedisError::OwnerSuspended)
         || result.answers == Some(vec![refusal])
@@ -550,13 +555,13 @@ fn only_logout_commands_end_a_suspended_session() {
 
 #[test]
 fn expiry_of_the_user_field_blocks_a_unique_key_name() {
-    for sweeps in [false, true] {
+    for should_sweep in [false, true] {
         let mut app = App::new(UNIQUE_NAME_RULES);
         app.run(EXPIRING_LOGIN);
         assert_eq!(app.run("HSET s cart 2").late, 0);
 
         app.state.now = app.state.now.plus(DurationMs::from_secs(6));
-        if sweeps {
+        if should_sweep {
             app.advance_and_sweep(DurationMs(1));
         }
         assert_eq!(app.run("HSET s id alice").late, 1);
@@ -670,20 +675,20 @@ fn key_name_stays_blocked_for_both_revoked_owners() {
 #[test]
 fn reused_key_name_is_unblocked_after_ten_seconds() {
     let reused: &[&str] = &["prefix=s names=reused id"];
-    for (before, after, name) in [
+    for (old_rules, new_rules, name) in [
         (PLAIN_RULES, PLAIN_RULES, "s"),
         (reused, reused, "s"),
         (PREFIX_RULES, reused, "s"),
         (PREFIX_RULES, PREFIX_RULES, "s:alice:web"),
     ] {
-        let mut app = App::new(before);
+        let mut app = App::new(old_rules);
         app.run(&format!("SET {name} @alice"));
         app.erase();
 
-        app.configure(after);
+        app.configure(new_rules);
         app.advance_and_sweep(limits::KEY_ENDED_REUSED);
         app.run(&format!("SET {name} @alice"));
-        assert_eq!(app.owner(name), "alice", "{before:?}, {after:?}");
+        assert_eq!(app.owner(name), "alice", "{old_rules:?}, {new_rules:?}");
     }
 }
 
@@ -729,8 +734,8 @@ fn write_for_blocked_owner_is_refused_without_affecting_other_commands() {
     assert_eq!(app.replies("SET old compressed"), suspended);
 
     // An atomic batch is refused as a whole.
-    let whole = app.try_run("SET b 1 ; SET t @alice", true).unwrap();
-    assert_eq!(whole.refused, Some(RedisError::OwnerSuspended));
+    let atomic_result = app.try_run("SET b 1 ; SET t @alice", true).unwrap();
+    assert_eq!(atomic_result.refused, Some(RedisError::OwnerSuspended));
     assert_eq!(["a", "b", "t"].map(|name| app.owner(name)), ["bob", "gone", "gone"]);
 }
 

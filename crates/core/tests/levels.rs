@@ -48,19 +48,19 @@ fn a_level_is_raised_and_never_lowered() {
     state.machine = Machine::restore(state.machine.meta()).with_supported_level(FUTURE_LEVEL);
     assert_eq!(level::in_force(&state.tables).unwrap(), Level::FIRST);
 
-    let rows = state.tables.clone();
-    for (raised, in_force) in [(0, 0), (2, 2), (1, 2), (2, 2)] {
-        let done = state.execute(Operation::RaiseLevel(Level(raised)));
-        assert_eq!(done, Ok(Done::LevelInForce(Level(in_force))), "raised to {raised}");
+    let initial_rows = state.tables.clone();
+    for (requested_level, in_force) in [(0, 0), (2, 2), (1, 2), (2, 2)] {
+        let done = state.execute(Operation::RaiseLevel(Level(requested_level)));
+        assert_eq!(done, Ok(Done::LevelInForce(Level(in_force))), "raised to {requested_level}");
         assert_eq!(state.machine.level(), Some(Level(in_force)));
         assert_eq!(level::in_force(&state.tables).unwrap(), Level(in_force));
-        assert_eq!(state.tables == rows, in_force == 0, "the first level has no row");
+        assert_eq!(state.tables == initial_rows, in_force == 0, "the first level has no row");
     }
 
     // The state's digest must include the row that stores the level.
-    let digest =
+    let row_digests =
         state.tables.rows().map(|(key, value)| jeton_core::tables::digest::row_digest(key, value));
-    assert_eq!(digest.fold(0, u128::wrapping_add), state.machine.meta().rows);
+    assert_eq!(row_digests.fold(0, u128::wrapping_add), state.machine.meta().rows);
 }
 
 #[test]

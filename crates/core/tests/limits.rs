@@ -155,15 +155,15 @@ type Case = (&'static str, Operation, Operation);
 /// Returns the cases for limits on request fields. The refusal names the field.
 fn cases() -> Vec<Case> {
     let minute = DurationMs(60_000);
-    let none = SettingsChange::default();
+    let unchanged = SettingsChange::default();
 
     // Each closure builds an operation in which one field has the given size or value.
     let family_lifetime =
-        |n| settings(SettingsChange { family_lifetime_max: Some(n), ..none.clone() });
-    let access = |n| settings(SettingsChange { access_ttl_max: Some(n), ..none.clone() });
-    let burst = |n| settings(SettingsChange { rotation_burst: Some(n), ..none.clone() });
-    let rate = |n| settings(SettingsChange { rotations_per_s: Some(n), ..none.clone() });
-    let ancestors = |n| settings(SettingsChange { ancestors_max: Some(n), ..none.clone() });
+        |n| settings(SettingsChange { family_lifetime_max: Some(n), ..unchanged.clone() });
+    let access = |n| settings(SettingsChange { access_ttl_max: Some(n), ..unchanged.clone() });
+    let burst = |n| settings(SettingsChange { rotation_burst: Some(n), ..unchanged.clone() });
+    let rate = |n| settings(SettingsChange { rotations_per_s: Some(n), ..unchanged.clone() });
+    let ancestors = |n| settings(SettingsChange { ancestors_max: Some(n), ..unchanged.clone() });
 
     let payload = |n| family(|f| f.payload = bytes(n));
     let ip = |n| family(|f| f.ip = Some(text(n)));
@@ -186,7 +186,7 @@ fn cases() -> Vec<Case> {
         Operation::RevokeWhere(Box::new(RevokeWhere { except, ..RevokeWhere::default() }))
     };
 
-    let stored = |n| record(|r| r.value = bytes(n));
+    let record_value = |n| record(|r| r.value = bytes(n));
     let index = |n: usize| record(|r| r.index = (0..n).map(|n| KeyDigest([n as u8; 16])).collect());
     let precondition_count = |n| record(|r| r.preconditions = preconditions(n, 4));
     let precondition_name = |n| record(|r| r.preconditions = preconditions(1, n));
@@ -218,7 +218,7 @@ fn cases() -> Vec<Case> {
         ("successor.seal", seal(SEAL_BYTES_MAX), seal(SEAL_BYTES_MAX + 1)),
         ("reason", reason(REASON_BYTES_MAX), reason(REASON_BYTES_MAX + 1)),
         ("except_family_ids", except(EXCEPTIONS_MAX), except(EXCEPTIONS_MAX + 1)),
-        ("value", stored(RECORD_VALUE_BYTES_MAX), stored(RECORD_VALUE_BYTES_MAX + 1)),
+        ("value", record_value(RECORD_VALUE_BYTES_MAX), record_value(RECORD_VALUE_BYTES_MAX + 1)),
         ("index_keys", index(INDEX_KEYS_MAX), index(INDEX_KEYS_MAX + 1)),
         (
             "preconditions",
@@ -470,9 +470,9 @@ fn identity_certificates_keys_and_grants_are_limited() {
     assert_eq!(set(max[0], max[1], max[2]).check(), Ok(()));
 
     // Exceed one of the three limits at a time.
-    for (nth, field) in ["certificates", "keys", "grants"].into_iter().enumerate() {
-        let more = |index: usize| max[index] + usize::from(index == nth);
-        assert_eq!(set(more(0), more(1), more(2)).check().unwrap_err().field, field);
+    for (exceeded_index, field) in ["certificates", "keys", "grants"].into_iter().enumerate() {
+        let count_for = |index: usize| max[index] + usize::from(index == exceeded_index);
+        assert_eq!(set(count_for(0), count_for(1), count_for(2)).check().unwrap_err().field, field);
     }
 }
 
@@ -513,9 +513,9 @@ fn issuers_and_streams_have_limits() {
         Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer, version: 0 }))
     };
 
-    let long = |len: usize| format!("https://{}", "a".repeat(len - 8));
-    assert_eq!(issuer(&long(URL_BYTES_MAX), SIGNING_KEYS_MAX).check(), Ok(()));
-    assert_eq!(issuer(&long(URL_BYTES_MAX + 1), 1).check().unwrap_err().field, "url");
+    let url_with_len = |len: usize| format!("https://{}", "a".repeat(len - 8));
+    assert_eq!(issuer(&url_with_len(URL_BYTES_MAX), SIGNING_KEYS_MAX).check(), Ok(()));
+    assert_eq!(issuer(&url_with_len(URL_BYTES_MAX + 1), 1).check().unwrap_err().field, "url");
     assert_eq!(issuer("https://i", SIGNING_KEYS_MAX + 1).check().unwrap_err().field, "keys");
 
     let stream = |id: usize, bytes: usize| {
@@ -584,12 +584,12 @@ fn issuers_and_streams_have_limits() {
     for session in 0..=ENDED_MAX {
         state.execute(session_with_methods(&session.to_string(), Vec::new())).unwrap();
     }
-    let before = state.machine.meta().position;
+    let position_before = state.machine.meta().position;
     let subject = Some(SubjectId::new("alice").unwrap());
     let matching = Criteria { subject, ..Criteria::default() };
-    let cut = RevokeWhere { matching, ..RevokeWhere::default() };
-    state.execute(Operation::RevokeWhere(Box::new(cut))).unwrap();
-    let entries = jeton_core::feed::entries(&state.tables, &acme(), before, 2).unwrap();
+    let revocation = RevokeWhere { matching, ..RevokeWhere::default() };
+    state.execute(Operation::RevokeWhere(Box::new(revocation))).unwrap();
+    let entries = jeton_core::feed::entries(&state.tables, &acme(), position_before, 2).unwrap();
     let [_, Change::Ended(first), Change::Ended(rest)] = &entries[0].changes[..] else {
         panic!("{entries:?}")
     };
@@ -619,24 +619,24 @@ fn identities_and_members_are_bounded() {
         let name = Some(Arc::from(n.to_string()));
         Operation::NameMember(NameMember { member: n as u64, name })
     };
-    let audited = |n: usize| {
+    let audit_chain = |n: usize| {
         let key = KeyMaterial(std::array::from_fn(|index| (n >> (index % 8 * 8)) as u8));
         Operation::NoteAudit(NoteAudit { node: 1, key, sequence: 1, code: Mac([0; 16]) })
     };
 
     type OperationFactory = fn(usize) -> Operation;
-    let all = [
+    let limited_operations = [
         (identity as OperationFactory, IDENTITIES_MAX, "IDENTITIES_MAX"),
         (client, OAUTH_CLIENTS_MAX, "OAUTH_CLIENTS_MAX"),
         (member, MEMBERS_MAX, "MEMBERS_MAX"),
-        (audited, AUDIT_CHAINS_MAX, "AUDIT_CHAINS_MAX"),
+        (audit_chain, AUDIT_CHAINS_MAX, "AUDIT_CHAINS_MAX"),
     ];
 
-    for (make, max, limit) in all {
+    for (build_operation, max, limit) in limited_operations {
         for n in 0..max {
-            state.execute(make(n)).unwrap();
+            state.execute(build_operation(n)).unwrap();
         }
-        let refused = state.execute(make(max)).unwrap_err();
+        let refused = state.execute(build_operation(max)).unwrap_err();
         assert_eq!(refused, Refusal::LimitReached { limit: Arc::from(limit), max: max as u64 });
     }
 }
@@ -654,21 +654,27 @@ fn keys_of_the_redis_protocol_have_limits() {
         }
     };
 
-    let now = DurationMs(0);
-    let x = |count: usize| "x".repeat(count);
+    let zero_age = DurationMs(0);
+    let filler = |count: usize| "x".repeat(count);
     assert!(!run(KEY_DATABASES - 1, KEYS_TTL, "GET a").contains("Err"));
-    assert!(run(KEY_DATABASES, now, "GET a").contains("is out of range"));
+    assert!(run(KEY_DATABASES, zero_age, "GET a").contains("is out of range"));
     assert!(run(0, DurationMs(KEYS_TTL.0 + 1), "GET a").contains("StaleRequest"));
 
     for (size, is_refused) in [(KEY_NAME_BYTES_MAX, false), (KEY_NAME_BYTES_MAX + 1, true)] {
-        assert_eq!(run(0, now, &format!("SET {} v", x(size))).contains("NameToo"), is_refused);
+        assert_eq!(
+            run(0, zero_age, &format!("SET {} v", filler(size))).contains("NameToo"),
+            is_refused
+        );
     }
     for (size, is_refused) in [(KEY_VALUE_BYTES_MAX + 1, true), (KEY_VALUE_BYTES_MAX, false)] {
-        assert_eq!(run(0, now, &format!("SET a {}", x(size))).contains("ValueToo"), is_refused);
+        assert_eq!(
+            run(0, zero_age, &format!("SET a {}", filler(size))).contains("ValueToo"),
+            is_refused
+        );
     }
 
     let reads = KEY_READ_BYTES_MAX / KEY_VALUE_BYTES_MAX + 1;
-    assert!(run(0, now, &format!("MGET{}", " a".repeat(reads))).contains("TooMuch"));
+    assert!(run(0, zero_age, &format!("MGET{}", " a".repeat(reads))).contains("TooMuch"));
 
     assert!(parse(&format!("SRANDMEMBER s -{KEY_CHOICES_MAX}"), 0).0.is_ok());
     assert!(parse(&format!("SRANDMEMBER s -{}", KEY_CHOICES_MAX + 1), 0).0.is_err());
@@ -692,8 +698,8 @@ fn command_with_oversized_reply_has_no_effect() {
     assert_eq!(run(&[&large, "SET small 1", "GET large", "GETDEL large", "SET small 2"]).len(), 3);
 
     // Neither `GETDEL` nor the command after it has taken effect.
-    let found = format!("{:?}", run(&["STRLEN large", "GET small"]));
-    assert_eq!(found, format!("[Int({}), Text(b\"1\")]", KEY_ANSWER_BYTES_MAX / 2));
+    let replies = format!("{:?}", run(&["STRLEN large", "GET small"]));
+    assert_eq!(replies, format!("[Int({}), Text(b\"1\")]", KEY_ANSWER_BYTES_MAX / 2));
 }
 
 /// Limits that are tested in `budgets.rs`, `predicates.rs`, `properties.rs`, `roster_limits.rs`,
@@ -756,7 +762,7 @@ const INTERNAL_LIMITS: &[&str] = &[
 fn every_limit_is_tested_or_listed() {
     // A limit counts as tested if its name occurs in this file, above the two lists.
     let this_file = include_str!("limits.rs");
-    let tested = this_file.split("const TESTED_ELSEWHERE").next().unwrap();
+    let test_source = this_file.split("const TESTED_ELSEWHERE").next().unwrap();
     let source = include_str!("../../types/src/limits.rs");
     let constants = source.lines().filter_map(|line| line.strip_prefix("pub const "));
     let names: Vec<&str> = constants.filter_map(|line| line.split(':').next()).collect();
@@ -764,7 +770,7 @@ fn every_limit_is_tested_or_listed() {
 
     for name in &names {
         let coverage = [
-            tested.contains(name),
+            test_source.contains(name),
             TESTED_ELSEWHERE.contains(name),
             INTERNAL_LIMITS.contains(name),
         ];

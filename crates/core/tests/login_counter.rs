@@ -18,8 +18,8 @@ use crate::fixture::{State, acme, family, number};
 pub struct CounterChecker {
     counter: LoginCounter,
     /// The rows at the previous check, from which the writes since then are derived.
-    seen: MemTables,
-    checks: usize,
+    previous_tables: MemTables,
+    check_count: usize,
 }
 
 /// Family counts by tenant and client. Sessions are counted under an empty client name.
@@ -30,7 +30,7 @@ impl CounterChecker {
     /// compares its counts with a full scan.
     pub fn update_and_check(&mut self, tables: &MemTables, now: UnixMs) {
         // Compare the old and new rows in both directions, to detect deletions as well.
-        for (source, other) in [(tables, &self.seen), (&self.seen, tables)] {
+        for (source, other) in [(tables, &self.previous_tables), (&self.previous_tables, tables)] {
             for (key, value) in source.rows() {
                 if LoginCounter::write_hint(key, None).is_some()
                     && other.get(key).unwrap().as_ref() != Some(value)
@@ -40,12 +40,12 @@ impl CounterChecker {
                 }
             }
         }
-        self.seen = tables.clone();
-        self.checks += 1;
+        self.previous_tables = tables.clone();
+        self.check_count += 1;
 
         // On every third call, let the counter process only one row. This tests writes that arrive
         // while the counter still has a backlog.
-        let rows_max = if self.checks.is_multiple_of(3) { 1 } else { 10_000 };
+        let rows_max = if self.check_count.is_multiple_of(3) { 1 } else { 10_000 };
         if self.counter.catch_up(tables, now, rows_max).unwrap() {
             assert_eq!(incremental_counts(&mut self.counter, now), full_scan_counts(tables, now));
         }

@@ -59,7 +59,7 @@ enum Step {
     Touch { name: u8 },
     Update { name: u8, region: u8 },
     TouchSession { name: u8, region: Option<u8> },
-    Suspend { name: u8, on: bool },
+    Suspend { name: u8, suspended: bool },
     Revoke { cut: RevocationSpec, again: bool },
     Sweep { rows: u32 },
     Pause { ms: u64 },
@@ -83,7 +83,7 @@ struct RevocationSpec {
     sessions: Vec<u8>,
 }
 
-fn cut() -> impl Strategy<Value = RevocationSpec> {
+fn revocation_spec() -> impl Strategy<Value = RevocationSpec> {
     let exceptions = prop::collection::vec(0_u8..6, 0..3);
     let names = (0_u8..3, 0_u8..4, 0_u8..6, any::<bool>());
     (names, 0_u8..4, 0_u8..4, 0_u8..4, exceptions.clone(), exceptions).prop_map(
@@ -118,8 +118,9 @@ fn step() -> impl Strategy<Value = Step> {
         5 => (name.clone(), 1_u8..4).prop_map(|(name, region)| Step::Update { name, region }),
         3 => (0_u8..3, prop::option::of(1_u8..4))
             .prop_map(|(name, region)| Step::TouchSession { name, region }),
-        1 => (name, any::<bool>()).prop_map(|(name, on)| Step::Suspend { name, on }),
-        5 => (cut(), any::<bool>()).prop_map(|(cut, again)| Step::Revoke { cut, again }),
+        1 => (name, any::<bool>()).prop_map(|(name, suspended)| Step::Suspend { name, suspended }),
+        5 => (revocation_spec(), any::<bool>())
+            .prop_map(|(cut, again)| Step::Revoke { cut, again }),
         4 => (1_u32..5).prop_map(|rows| Step::Sweep { rows }),
         3 => (1_u64..3_000).prop_map(|ms| Step::Pause { ms }),
     ]
@@ -189,9 +190,9 @@ impl World {
             Operation::SweepRevocation(_) | Operation::DigestAt | Operation::RaiseLevel(_)
         );
 
-        let mut name = [0; 16];
-        name[..8].copy_from_slice(&id.unwrap_or(self.index).to_be_bytes());
-        let request = RequestName { id: RequestId(name), age: DurationMs(0) };
+        let mut id_bytes = [0; 16];
+        id_bytes[..8].copy_from_slice(&id.unwrap_or(self.index).to_be_bytes());
+        let request = RequestName { id: RequestId(id_bytes), age: DurationMs(0) };
         let command = Command {
             tenant: (!is_internal).then(tenant),
             request: (!is_internal).then_some(request),
@@ -224,7 +225,7 @@ impl World {
     }
 
     /// Returns the current token of a family, or an unknown token if the family doesn't exist.
-    fn head(&self, name: u8) -> Presented {
+    fn current_token(&self, name: u8) -> Presented {
         let (generation, digest) = self.heads.get(&name).copied().unwrap_or((0, self.digest()));
         let kid = Kid(1);
         let family = self.family_id(name);
@@ -294,7 +295,7 @@ impl World {
             }
             Step::Rotate { name, ip } => (
                 Operation::Rotate(Box::new(Rotate {
-                    token: self.head(*name),
+                    token: self.current_token(*name),
                     successor: digest,
                     seal: Bytes::new(),
                     losers: Losers::Replay,
@@ -304,7 +305,9 @@ impl World {
                 })),
                 None,
             ),
-            Step::Touch { name } => (Operation::Touch(Touch { token: self.head(*name) }), None),
+            Step::Touch { name } => {
+                (Operation::Touch(Touch { token: self.current_token(*name) }), None)
+            }
             Step::Update { name, region: region_number } => {
                 let family = self.family_id(*name);
                 let view = read::family(&self.tables, self.now, &tenant(), family);
@@ -334,9 +337,9 @@ impl World {
                     None,
                 )
             }
-            Step::Suspend { name, on } => {
+            Step::Suspend { name, suspended } => {
                 let what = Suspendable::Family(self.family_id(*name));
-                let operation = if *on {
+                let operation = if *suspended {
                     Operation::Suspend(Suspend { what, reason: None })
                 } else {
                     Operation::Resume(Resume { what })
@@ -345,7 +348,10 @@ impl World {
             }
             Step::Revoke { cut, again } => {
                 // With `again`, all revocations share one request id, as retries do.
-                (Operation::RevokeWhere(Box::new(self.cut(cut))), again.then_some(1 << 40))
+                (
+                    Operation::RevokeWhere(Box::new(self.build_revocation(cut))),
+                    again.then_some(1 << 40),
+                )
             }
         };
 
@@ -358,24 +364,33 @@ impl World {
         Some(reply)
     }
 
-    fn cut(&self, cut: &RevocationSpec) -> RevokeWhere {
-        let named = |number: u8, name: &str| (number > 0).then(|| format!("{name}{number}"));
+    fn build_revocation(&self, build_revocation: &RevocationSpec) -> RevokeWhere {
+        let optional_name =
+            |number: u8, name: &str| (number > 0).then(|| format!("{name}{number}"));
         let before = [None, Some(T0), Some(self.now), Some(self.now.minus(DurationMs(2_000)))];
         RevokeWhere {
             all_users: false,
             matching: Criteria {
-                subject: named(cut.subject, "u").map(|name| SubjectId::new(&name).unwrap()),
-                client: cut.client.then(|| ClientId::new("web").unwrap()),
-                device: named(cut.device, "d").map(|name| DeviceId::new(&name).unwrap()),
-                session: (cut.session > 0).then(|| session_id(cut.session)),
-                region: named(cut.region, "r").map(Arc::from),
-                ip: (cut.ip > 0).then(|| format!("10.{}.0.0/16", cut.ip).parse().unwrap()),
+                subject: optional_name(build_revocation.subject, "u")
+                    .map(|name| SubjectId::new(&name).unwrap()),
+                client: build_revocation.client.then(|| ClientId::new("web").unwrap()),
+                device: optional_name(build_revocation.device, "d")
+                    .map(|name| DeviceId::new(&name).unwrap()),
+                session: (build_revocation.session > 0)
+                    .then(|| session_id(build_revocation.session)),
+                region: optional_name(build_revocation.region, "r").map(Arc::from),
+                ip: (build_revocation.ip > 0)
+                    .then(|| format!("10.{}.0.0/16", build_revocation.ip).parse().unwrap()),
                 attributes: Vec::new(),
-                created_before: before[usize::from(cut.before)],
+                created_before: before[usize::from(build_revocation.before)],
             },
             except: Except {
-                families: cut.families.iter().map(|name| self.family_id(*name)).collect(),
-                sessions: cut.sessions.iter().map(|name| session_id(*name)).collect(),
+                families: build_revocation
+                    .families
+                    .iter()
+                    .map(|name| self.family_id(*name))
+                    .collect(),
+                sessions: build_revocation.sessions.iter().map(|name| session_id(*name)).collect(),
             },
             reason: None,
         }
@@ -463,10 +478,11 @@ impl World {
                 && object.revoked_position.is_none()
         };
 
-        let spared = |name: Option<u8>| name.is_some_and(|name| cut.sessions.contains(&name));
+        let is_excepted_session =
+            |name: Option<u8>| name.is_some_and(|name| cut.sessions.contains(&name));
         let mut revoked_sessions = Vec::new();
         for (name, object) in &mut self.sessions {
-            if is_match(object, true) && !spared(Some(*name)) {
+            if is_match(object, true) && !is_excepted_session(Some(*name)) {
                 object.revoked_position = Some(position);
                 revoked_sessions.push(*name);
             }
@@ -474,10 +490,11 @@ impl World {
 
         // A family ends with its session, even if the family itself is excepted.
         for (name, object) in &mut self.families {
-            let excepted = cut.families.contains(name) || spared(object.session);
-            let bound = object.session.is_some_and(|session| revoked_sessions.contains(&session));
-            if (is_match(object, false) && !excepted)
-                || (bound && object.revoked_position.is_none())
+            let is_excepted = cut.families.contains(name) || is_excepted_session(object.session);
+            let is_session_revoked =
+                object.session.is_some_and(|session| revoked_sessions.contains(&session));
+            if (is_match(object, false) && !is_excepted)
+                || (is_session_revoked && object.revoked_position.is_none())
             {
                 object.revoked_position = Some(position);
             }
@@ -539,7 +556,7 @@ impl World {
         for name in 0..6 {
             let family = self.family_id(name);
             results.push(format!("{:?}", read::family(tables, now, &id, family)));
-            let valid = read::validate(tables, now, &id, &self.head(name), None, None);
+            let valid = read::validate(tables, now, &id, &self.current_token(name), None, None);
             results.push(format!("{valid:?}"));
             let claims = AccessClaims { family: Some(family), ..AccessClaims::default() };
             results.push(format!("{:?}", read::check_access(tables, now, &id, &[claims])));
@@ -578,13 +595,13 @@ proptest! {
         steps in prop::collection::vec(step(), 1..90),
     ) {
         let mut world = World::new(true);
-        let mut counting = CounterChecker::default();
+        let mut counter_checker = CounterChecker::default();
         for step in &steps {
             world.step(step);
             world.check();
-            counting.update_and_check(&world.tables, world.now);
+            counter_checker.update_and_check(&world.tables, world.now);
         }
-        counting.check_against_rebuild(&world.tables, world.now);
+        counter_checker.check_against_rebuild(&world.tables, world.now);
     }
 
     /// The sweep records in each matching row that it is revoked. Callers must get the same replies
@@ -610,7 +627,7 @@ fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
         world.step(&Step::Create { name, subject: 1, session: None, ip: name % 4, region: 1 });
     }
 
-    let cut = |region: u8, ip: u8| RevocationSpec {
+    let spec_for = |region: u8, ip: u8| RevocationSpec {
         subject: 0,
         device: 0,
         session: 0,
@@ -628,14 +645,14 @@ fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
         let due = read::next_revocation_sweep(&world.tables, None).unwrap();
         assert_eq!(due.is_some_and(|due| due.crowded), index >= limits::PREDICATES_HIGH_WATERMARK);
         // Only the first predicate matches any family.
-        let cut = if index == 0 { cut(0, 1) } else { cut(200, 3) };
+        let cut = if index == 0 { spec_for(0, 1) } else { spec_for(200, 3) };
         let reply = world.step(&Step::Revoke { cut, again: false }).unwrap();
         assert!(reply.outcome.is_ok(), "{reply:?}");
         positions.push(reply.position);
     }
 
     // One more predicate is refused, however often it is retried.
-    let one_more = Step::Revoke { cut: cut(0, 2), again: true };
+    let one_more = Step::Revoke { cut: spec_for(0, 2), again: true };
     for _ in 0..3 {
         let before = world.tables.clone();
         let refused = world.step(&one_more).unwrap();
@@ -646,21 +663,22 @@ fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
     }
 
     // A revocation by subject alone is a cutoff, so the limit doesn't apply to it.
-    let exact = RevocationSpec { subject: 2, ..cut(0, 0) };
-    let cutoff = world.step(&Step::Revoke { cut: exact, again: false }).unwrap();
+    let by_subject = RevocationSpec { subject: 2, ..spec_for(0, 0) };
+    let cutoff = world.step(&Step::Revoke { cut: by_subject, again: false }).unwrap();
     assert!(cutoff.outcome.is_ok(), "a cutoff must not wait for a sweep: {cutoff:?}");
 
-    let sweep = |world: &World, position: Position| {
+    let sweep_progress = |world: &World, position: Position| {
         let view = read::revocation(&world.tables, T0, &tenant(), position).unwrap();
         view.sweep.unwrap()
     };
-    while sweep(&world, positions[0]).done_at.is_none() {
+    while sweep_progress(&world, positions[0]).done_at.is_none() {
         let retry = world.step(&one_more).unwrap();
         assert!(matches!(retry.outcome, Err(Refusal::SweepsPending { .. })), "{retry:?}");
         world.step(&Step::Sweep { rows: 2 });
     }
-    assert_eq!(sweep(&world, positions[0]).families, 2);
-    let all_swept = positions.iter().all(|position| sweep(&world, *position).done_at.is_some());
+    assert_eq!(sweep_progress(&world, positions[0]).families, 2);
+    let all_swept =
+        positions.iter().all(|position| sweep_progress(&world, *position).done_at.is_some());
     assert!(all_swept, "one sweep should cover all predicates that were active at its start");
 
     let accepted = world.step(&one_more).unwrap();

@@ -23,7 +23,7 @@ use crate::world::{
 
 /// Backs up and restores the state of `world`, and asserts that the result can be swept to
 /// completion. `keep_logins` selects whether the restore keeps or revokes the logins.
-pub fn assert_restored_state_works(world: &World, keep: bool) {
+pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
     let mut survey = Survey::default();
     let mut tables = MemTables::new();
     for (key, value) in world.tables.rows() {
@@ -43,7 +43,7 @@ pub fn assert_restored_state_works(world: &World, keep: bool) {
     let now = meta.clock;
     let release = String::new();
     let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
-    let keep = survey.tenants.iter().filter(|_| keep).cloned().collect();
+    let keep = survey.tenants.iter().filter(|_| keep_logins).cloned().collect();
     let base = 1 << 50;
     let index = LogIndex(2);
     let plan = Plan { base, index, now, proofs_until: now, keep, revokes_credentials: true };
@@ -127,7 +127,7 @@ proptest! {
     }
 
     /// Fences increase, leases never overlap, and waiters are served in order. See
-    /// `Locks::check_entry`.
+    /// `LockModel::check_entry`.
     #[test]
     fn random_lock_histories_preserve_invariants(steps in lock_steps(120)) {
         let mut world = World::default();
@@ -171,8 +171,8 @@ proptest! {
     ) {
         let mut swept = World::default();
         let mut unswept = World::default();
-        for (at, step) in steps.iter().enumerate() {
-            if at % sweep_interval == 0 {
+        for (step_index, step) in steps.iter().enumerate() {
+            if step_index % sweep_interval == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
 
                 // Apply a no-op, so that both worlds keep the same positions.
@@ -190,16 +190,16 @@ proptest! {
     ) {
         let mut swept = World::default();
         let mut unswept = World::default();
-        for (at, step) in steps.iter().enumerate() {
-            if at % sweep_interval == 0 {
+        for (step_index, step) in steps.iter().enumerate() {
+            if step_index % sweep_interval == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
 
                 // Apply a no-op, so that both worlds keep the same positions.
                 unswept.maintain(Operation::DigestAt);
             }
-            let with = swept.step(step);
-            let without = unswept.step(step);
-            prop_assert_eq!(with, without, "step {:?}", step);
+            let swept_replies = swept.step(step);
+            let unswept_replies = unswept.step(step);
+            prop_assert_eq!(swept_replies, unswept_replies, "step {:?}", step);
             prop_assert_eq!(swept.family_views(), unswept.family_views());
             prop_assert_eq!(swept.listings(), unswept.listings());
             prop_assert_eq!(swept.session_views(), unswept.session_views());
@@ -213,13 +213,13 @@ proptest! {
         let mut native = World::with_token_kind(false);
         let mut opaque = World::with_token_kind(true);
         for step in steps.iter().filter(|step| step.applies_to_both_token_kinds()) {
-            let one = native.step(step);
-            let other = opaque.step(step);
-            let plain =
+            let native_raw = native.step(step);
+            let opaque_raw = opaque.step(step);
+            let strip_key_ids =
                 |replies: Vec<Reply>| replies.into_iter().map(world::without_key_id).collect();
-            let one: Vec<_> = plain(one);
-            let other: Vec<_> = plain(other);
-            prop_assert_eq!(one, other, "step {:?}", step);
+            let native_replies: Vec<_> = strip_key_ids(native_raw);
+            let opaque_replies: Vec<_> = strip_key_ids(opaque_raw);
+            prop_assert_eq!(native_replies, opaque_replies, "step {:?}", step);
             prop_assert_eq!(native.listings(), opaque.listings());
         }
         prop_assert_eq!(&native.output.events, &opaque.output.events);
@@ -228,9 +228,9 @@ proptest! {
             views.map(|view| view.map(|view| FamilyView { opaque: false, ..view })).collect()
         };
 
-        let one: Vec<_> = views(&native);
-        let other: Vec<_> = views(&opaque);
-        prop_assert_eq!(one, other);
+        let native_views: Vec<_> = views(&native);
+        let opaque_views: Vec<_> = views(&opaque);
+        prop_assert_eq!(native_views, opaque_views);
     }
 
     /// Replaying the encoded log gives the same rows and digest, even if the state machine restarts
@@ -246,8 +246,8 @@ proptest! {
         let mut machine = Machine::new();
         let mut tables = MemTables::new();
         let mut collector = ReplyCollector::default();
-        for (at, (index, bytes)) in world.log.iter().enumerate() {
-            if at == restart_index {
+        for (entry_index, (index, bytes)) in world.log.iter().enumerate() {
+            if entry_index == restart_index {
                 let meta = codec::encode(machine.meta());
                 machine = Machine::restore(&codec::decode(&meta, 1_024).unwrap());
             }
@@ -277,10 +277,10 @@ proptest! {
             let mut machine = Machine::new();
             let mut tables = MemTables::new();
             let mut collector = ReplyCollector::default();
-            for (at, commands) in commands.chunks(size).enumerate() {
+            for (batch_index, commands) in commands.chunks(size).enumerate() {
                 let commands = commands.to_vec();
                 let entry = Entry { stamp: world::T0, lease_advance: DurationMs(0), commands };
-                let index = LogIndex(at as u64 + 1);
+                let index = LogIndex(batch_index as u64 + 1);
                 machine.apply(&mut tables, index, &entry, &mut collector).unwrap();
             }
             collector.replies.iter().map(world::outcome_name).collect::<Vec<_>>()
@@ -312,8 +312,8 @@ proptest! {
             let mut bytes = bytes.to_vec();
             if index % 3 == 0 {
                 let at = at % bytes.len();
-                for (place, byte) in bytes.iter_mut().skip(at).zip(&garbage) {
-                    *place = *byte;
+                for (target_byte, byte) in bytes.iter_mut().skip(at).zip(&garbage) {
+                    *target_byte = *byte;
                 }
                 bytes.truncate(cut.max(1));
             } else if index % 3 == 1 {
@@ -345,9 +345,9 @@ proptest! {
     ) {
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
-        let first = world.log.last().map_or(0, |(index, _)| *index);
-        for (at, stamp) in stamps.iter().enumerate() {
-            let mut commands = world.all_commands(generations[at]);
+        let last_log_index = world.log.last().map_or(0, |(index, _)| *index);
+        for (round, stamp) in stamps.iter().enumerate() {
+            let mut commands = world.all_commands(generations[round]);
             let operations = commands.iter().map(|command| command.operation.clone());
             let parts = operations.filter_map(|operation| Part::try_from(operation).ok()).collect();
             let compare = world.comparisons(&steps);
@@ -355,7 +355,7 @@ proptest! {
 
             for command in &mut commands {
                 if let Some(request) = &mut Arc::make_mut(command).request {
-                    request.age = DurationMs(ages[at]);
+                    request.age = DurationMs(ages[round]);
                 }
             }
 
@@ -363,7 +363,7 @@ proptest! {
             let stamp = UnixMs(*stamp);
             let entry = Entry { stamp, lease_advance, commands };
             let entry = codec::decode_entry(&codec::encode_entry(&entry)).unwrap();
-            let index = LogIndex(first + 1 + at as u64);
+            let index = LogIndex(last_log_index + 1 + round as u64);
             let mut collector = ReplyCollector::default();
             world.machine.apply(&mut world.tables, index, &entry, &mut collector).unwrap();
             prop_assert_eq!(world.machine.meta().rows, world::digest(&world.tables));
@@ -380,7 +380,7 @@ fn contains_fence(operation: &Operation) -> bool {
 #[test]
 fn random_histories_cover_every_reply_kind() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let mut seen = std::collections::BTreeMap::new();
+    let mut outcome_counts = std::collections::BTreeMap::new();
     for round in 0..460 {
         let steps = match round {
             0..300 => steps(80).new_tree(&mut runner).unwrap().current(),
@@ -391,7 +391,7 @@ fn random_histories_cover_every_reply_kind() {
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
         for reply in &world.output.replies {
-            *seen.entry(world::outcome_name(reply)).or_insert(0) += 1;
+            *outcome_counts.entry(world::outcome_name(reply)).or_insert(0) += 1;
         }
     }
 
@@ -454,9 +454,10 @@ fn random_histories_cover_every_reply_kind() {
         "Ok Withdrawn",
     ];
 
-    let missing: Vec<_> = expected.iter().filter(|kind| !seen.contains_key(**kind)).collect();
-    assert!(seen["Ok Rotated"] > 500, "{seen:?}");
-    assert!(missing.is_empty(), "missing replies: {missing:?} of {seen:?}");
+    let missing: Vec<_> =
+        expected.iter().filter(|kind| !outcome_counts.contains_key(**kind)).collect();
+    assert!(outcome_counts["Ok Rotated"] > 500, "{outcome_counts:?}");
+    assert!(missing.is_empty(), "missing replies: {missing:?} of {outcome_counts:?}");
 }
 
 /// The state has the same size after 10 and after 165,000 rotations. In another authorization
@@ -473,14 +474,14 @@ fn family_size_is_independent_of_rotation_count() {
         size(&world)
     };
 
-    let ten = rotate(10);
-    let many = rotate(164_990);
-    assert_eq!(ten, many);
+    let size_after_ten = rotate(10);
+    let size_after_many = rotate(164_990);
+    assert_eq!(size_after_ten, size_after_many);
 }
 
 /// Each command beyond an entry's capacity gets a refusal, and none is silently dropped.
 #[test]
-fn an_entry_that_is_too_long_is_refused() {
+fn commands_beyond_the_entry_limit_are_refused() {
     let command =
         |request| Arc::new(Command { tenant: None, request, operation: Operation::DigestAt });
     let commands = vec![command(None); 3_000];
@@ -503,15 +504,15 @@ fn lock_queue_serves_10000_waiters_and_refuses_more() {
     let mut world = World::default();
 
     // The first byte of a key is its row kind. The kinds that locks use begin at 0x4b.
-    let rows = world.tables.rows().filter(|(key, _)| key[0] >= 0x4b).count();
+    let rows_before = world.tables.rows().filter(|(key, _)| key[0] >= 0x4b).count();
     let max = jeton_core::limits::LOCK_WAITERS_MAX as usize;
 
     world.enqueue_waiters(max + 1);
-    let queued = |reply: &&jeton_core::reply::Reply| world::outcome_name(reply) == "Ok Queued";
-    assert_eq!(world.output.replies.iter().filter(queued).count(), max);
+    let is_queued = |reply: &&jeton_core::reply::Reply| world::outcome_name(reply) == "Ok Queued";
+    assert_eq!(world.output.replies.iter().filter(is_queued).count(), max);
     assert_eq!(world::outcome_name(world.output.replies.last().unwrap()), "Err LimitReached");
 
     world.drain_waiters(max + 1);
-    let left = world.tables.rows().filter(|(key, _)| key[0] >= 0x4b).count();
-    assert_eq!(left, rows, "an unused lock must leave no rows");
+    let rows_after = world.tables.rows().filter(|(key, _)| key[0] >= 0x4b).count();
+    assert_eq!(rows_after, rows_before, "an unused lock must leave no rows");
 }

@@ -146,7 +146,7 @@ const LEVEL_10_COMMANDS: &[&str] = &[
 ];
 
 /// Returns an operation that runs the Redis commands `steps`.
-fn run(steps: Vec<RedisCommand>) -> Operation {
+fn run_keys(steps: Vec<RedisCommand>) -> Operation {
     Operation::RunKeys(Box::new(RunKeys { steps, ..RunKeys::default() }))
 }
 
@@ -156,15 +156,15 @@ fn command_and_key_encodings_are_stable() {
     for spec in RedisCommandSpec::all() {
         let uses_command =
             |line: &&&str| line.split(' ').next().unwrap().to_lowercase() == spec.name;
-        let newer =
+        let newer_examples =
             crate::collections::LEVEL_13_COMMANDS.iter().chain([&crate::key_owners::ADOPT_COMMAND]);
-        let mut all = LEVEL_10_COMMANDS.iter().chain(newer);
-        assert!(all.any(|line| uses_command(&line)), "{} is not in the list", spec.name);
+        let mut examples = LEVEL_10_COMMANDS.iter().chain(newer_examples);
+        assert!(examples.any(|line| uses_command(&line)), "{} is not in the list", spec.name);
     }
 
-    let all: Vec<_> =
+    let parsed_commands: Vec<_> =
         LEVEL_10_COMMANDS.iter().map(|line| (*line, parse(line, 7).0.unwrap())).collect();
-    let mut lines: Vec<_> = all
+    let mut lines: Vec<_> = parsed_commands
         .iter()
         .map(|(line, command)| ((*line).to_owned(), hex::encode(&codec::encode(command))))
         .collect();
@@ -196,27 +196,27 @@ fn command_and_key_encodings_are_stable() {
     state.apply_entry(atomic_batch.commands.clone());
 
     // Flush database 0. Without a sweep, this leaves the flushed key and a flush marker.
-    let more = ["SET b v", "FLUSHDB"].map(|line| parse(line, 0).0.unwrap());
-    state.execute(run(more[..1].to_vec())).unwrap();
-    state.execute(run(more[1..].to_vec())).unwrap();
+    let set_and_flush = ["SET b v", "FLUSHDB"].map(|line| parse(line, 0).0.unwrap());
+    state.execute(run_keys(set_and_flush[..1].to_vec())).unwrap();
+    state.execute(run_keys(set_and_flush[1..].to_vec())).unwrap();
 
     let is_redis_row = |key: &[u8]| inspect::kind_name(key).starts_with("redis");
     let stored = state.tables.rows().filter(|(key, _)| is_redis_row(key));
     let stored: Vec<_> = stored.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect();
     assert_eq!(stored.len(), keys.len() + 1, "expected seven keys and a flush marker");
-    let commands = lines.len();
+    let command_count = lines.len();
     lines.extend(stored);
 
     let golden_lines = golden("keys-1.txt", &lines);
-    for ((_, command), (line, bytes)) in all.iter().zip(&golden_lines) {
+    for ((_, command), (line, bytes)) in parsed_commands.iter().zip(&golden_lines) {
         let decoded: RedisCommand = codec::decode(&hex::decode(bytes).unwrap(), 1_000).unwrap();
         assert_eq!(decoded, *command, "{line}");
     }
-    let bytes = hex::decode(&golden_lines[commands - 1].1).unwrap();
+    let bytes = hex::decode(&golden_lines[command_count - 1].1).unwrap();
     assert_eq!(codec::decode_entry(&bytes).unwrap(), atomic_batch);
 
     // Every row must decode, and its JSON must not reveal the stored value `text`.
-    for (key, row) in &golden_lines[commands..] {
+    for (key, row) in &golden_lines[command_count..] {
         let key = hex::decode(key).unwrap();
         let row = hex::decode(row).unwrap().into();
         let json = inspect::json(&key, &row);
@@ -230,18 +230,22 @@ fn a_refused_command_changes_nothing() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     let mut execute_line = |line: &str| {
-        unwrap_replies(state.execute(run(vec![parse(line, 0).0.unwrap()]))).swap_remove(0)
+        unwrap_replies(state.execute(run_keys(vec![parse(line, 0).0.unwrap()]))).swap_remove(0)
     };
 
     // At this level, a list can hold one such element but not two, and the name is too long.
-    let half = "x".repeat(200_000);
-    let name = "x".repeat(2_000);
-    for line in ["SET a v".to_owned(), format!("RPUSH l {half}"), format!("RPUSH m {half}")] {
+    let large_element = "x".repeat(200_000);
+    let long_name = "x".repeat(2_000);
+    for line in [
+        "SET a v".to_owned(),
+        format!("RPUSH l {large_element}"),
+        format!("RPUSH m {large_element}"),
+    ] {
         assert!(!matches!(execute_line(&line), RedisAnswer::Error(_)));
     }
 
-    let rename = format!("RENAME a {name}");
-    let set = format!("MSET a w {name} w");
+    let rename = format!("RENAME a {long_name}");
+    let set = format!("MSET a w {long_name} w");
     for line in [rename, set, "LMOVE l m LEFT LEFT".to_owned()] {
         assert!(matches!(execute_line(&line), RedisAnswer::Error(_)));
     }
@@ -307,13 +311,14 @@ proptest! {
                 let steps = std::slice::from_ref(&command);
                 let read = redis::run_reads(&swept.tables, swept.now, &acme(), 0, steps, false);
                 let read = read.unwrap();
-                let unswept_replies = unwrap_replies(unswept.execute(run(vec![command.clone()])));
+                let unswept_replies =
+                    unwrap_replies(unswept.execute(run_keys(vec![command.clone()])));
                 prop_assert_eq!(&read, &unswept_replies);
-                prop_assert_eq!(read, unwrap_replies(swept.execute(run(vec![command]))));
+                prop_assert_eq!(read, unwrap_replies(swept.execute(run_keys(vec![command]))));
             } else {
-                let ran = [&mut swept, &mut unswept]
-                    .map(|state| unwrap_replies(state.execute(run(vec![command.clone()]))));
-                prop_assert_eq!(&ran[0], &ran[1], "{}", LEVEL_10_COMMANDS[*line]);
+                let replies = [&mut swept, &mut unswept]
+                    .map(|state| unwrap_replies(state.execute(run_keys(vec![command.clone()]))));
+                prop_assert_eq!(&replies[0], &replies[1], "{}", LEVEL_10_COMMANDS[*line]);
             }
 
             let rows = swept.tables.rows();
@@ -323,7 +328,7 @@ proptest! {
 
         // After a flush, the sweep must remove every row.
         for state in [&mut swept, &mut unswept] {
-            state.execute(run(vec![parse("FLUSHALL", 0).0.unwrap()])).unwrap();
+            state.execute(run_keys(vec![parse("FLUSHALL", 0).0.unwrap()])).unwrap();
             for _ in 0..99 {
                 state.now = state.now.plus(DurationMs(1_000));
                 state.execute(Operation::Sweep(Sweep { rows_max })).unwrap();

@@ -162,28 +162,28 @@ impl World {
 
     /// Backs up the state, and returns a world that was restored from the backup a minute later.
     /// The restore revokes the tenant's logins, unless `keep_logins` is set.
-    fn restore(&self, keep: bool) -> Self {
+    fn restore(&self, keep_logins: bool) -> Self {
         let (header, survey, mut tables) = self.back_up();
         let now = self.now.plus(DurationMs(60_000));
-        let plan = plan(now, keep);
+        let plan = plan(now, keep_logins);
         let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
 
-        let mut sum = Survey::default();
-        tables.rows().for_each(|(key, value)| sum.add(key, value).unwrap());
-        assert_eq!(sum.digest, meta.rows, "the digest must match the rows");
+        let mut restored_survey = Survey::default();
+        tables.rows().for_each(|(key, value)| restored_survey.add(key, value).unwrap());
+        assert_eq!(restored_survey.digest, meta.rows, "the digest must match the rows");
         Self { machine: Machine::restore(&meta), tables, index: 2, now }
     }
 }
 
 /// Returns the plan for a restore at `now`. It assumes that a one-time proof is valid for at most
 /// ten minutes.
-fn plan(now: UnixMs, keep: bool) -> Plan {
+fn plan(now: UnixMs, keep_logins: bool) -> Plan {
     Plan {
         base: now.0 * 1_000,
         index: LogIndex(2),
         now,
         proofs_until: now.plus(DurationMs(600_000)),
-        keep: keep.then(tenant).into_iter().collect::<BTreeSet<_>>(),
+        keep: keep_logins.then(tenant).into_iter().collect::<BTreeSet<_>>(),
         revokes_credentials: false,
     }
 }
@@ -195,7 +195,7 @@ fn tenant() -> TenantId {
 #[test]
 fn backup_omits_replies_and_leases_and_fences_increase_after_restore() {
     let mut world = World::new();
-    let old = world.acquire_fence(2);
+    let old_fence = world.acquire_fence(2);
     let (_, survey, _) = world.back_up();
     for kind in ["reply", "lock", "lease_due"] {
         assert!(!survey.kinds.contains_key(kind), "{kind} is in the backup");
@@ -203,32 +203,32 @@ fn backup_omits_replies_and_leases_and_fences_increase_after_restore() {
     assert!(survey.tenants.contains(&tenant()));
 
     let mut restored = world.restore(false);
-    let new = restored.acquire_fence(3);
-    assert!(new > old, "{new} is not above {old}");
+    let new_fence = restored.acquire_fence(3);
+    assert!(new_fence > old_fence, "{new_fence} is not above {old_fence}");
 }
 
 #[test]
-fn a_proof_that_may_have_been_seen_is_a_replay() {
+fn one_time_proof_that_may_predate_the_restore_is_refused_as_a_replay() {
     let mut world = World::new();
     let time_after = |world: &World, ms| world.now.plus(DurationMs(ms));
-    let known = time_after(&world, 700_000);
-    assert_eq!(world.present_proof(2, 0, known), Ok(Done::Fresh));
+    let recorded_expiry = time_after(&world, 700_000);
+    assert_eq!(world.present_proof(2, 0, recorded_expiry), Ok(Done::Fresh));
 
     // A proof that expires within ten minutes of the restore may have been used after the backup.
     let mut restored = world.restore(false);
-    let early = time_after(&restored, 600_000);
-    let late = time_after(&restored, 600_001);
-    assert_eq!(restored.present_proof(3, 0, early), Err(Refusal::Replay));
-    assert_eq!(restored.present_proof(4, 0, late), Ok(Done::Fresh));
+    let early_expiry = time_after(&restored, 600_000);
+    let late_expiry = time_after(&restored, 600_001);
+    assert_eq!(restored.present_proof(3, 0, early_expiry), Err(Refusal::Replay));
+    assert_eq!(restored.present_proof(4, 0, late_expiry), Ok(Done::Fresh));
 
     // If the restore keeps logins, only proofs recorded in the backup count as replays.
     let mut with_logins_kept = world.restore(true);
-    assert_eq!(with_logins_kept.present_proof(3, 0, early), Ok(Done::Fresh));
-    assert_eq!(with_logins_kept.present_proof(2, 0, known), Err(Refusal::Replay));
+    assert_eq!(with_logins_kept.present_proof(3, 0, early_expiry), Ok(Done::Fresh));
+    assert_eq!(with_logins_kept.present_proof(2, 0, recorded_expiry), Err(Refusal::Replay));
 }
 
 #[test]
-fn a_proof_that_was_issued_after_the_restore_is_fresh() {
+fn one_time_proof_issued_after_the_restore_is_accepted_once() {
     let mut restored = World::new().restore(false);
     let restored_at = restored.now;
     let mut present = |request: u8, proof: u8, issued_after_ms: Option<u64>| {
@@ -254,7 +254,7 @@ fn a_proof_that_was_issued_after_the_restore_is_fresh() {
 /// A new cluster can't vouch for access tokens that were issued before it was formed.
 /// `forming::horizon` returns that time limit, or 0 if none applies.
 #[test]
-fn forming_horizon_applies_only_to_new_clusters_and_ignores_wrong_clocks() {
+fn earliest_token_issue_time_applies_only_to_new_clusters_and_tolerates_bad_clocks() {
     let horizon = |world: &World, formed_at, host_now| {
         let meta = world.machine.meta();
         forming::horizon(&world.tables, meta, &tenant(), formed_at, host_now).unwrap()
@@ -272,8 +272,8 @@ fn forming_horizon_applies_only_to_new_clusters_and_ignores_wrong_clocks() {
     assert!(horizon(&world, NOW, NOW.minus(hour)) < NOW.minus(hour), "host clock was set back");
 
     // A restored cluster has no such limit.
-    for keep in [false, true] {
-        assert_eq!(horizon(&world.restore(keep), NOW, later), UnixMs(0));
+    for keep_logins in [false, true] {
+        assert_eq!(horizon(&world.restore(keep_logins), NOW, later), UnixMs(0));
     }
 }
 
@@ -307,13 +307,15 @@ fn restore_revokes_sessions_unless_logins_are_kept() {
         Operation::TouchSession(Box::new(command))
     };
 
-    let before = Position::new(0, LogIndex(world.index + 1), 0);
+    let pre_backup_position = Position::new(0, LogIndex(world.index + 1), 0);
     world.execute(2, 0, session("s", None)).unwrap();
 
     // The restore revokes the session, and refuses new sessions from an earlier authentication.
     let mut restored = world.restore(false);
-    for (name, command) in [(3, touch()), (4, session("made of an old one", Some(before)))] {
-        let refused = restored.execute(name, 0, command);
+    for (request_number, command) in
+        [(3, touch()), (4, session("made of an old one", Some(pre_backup_position)))]
+    {
+        let refused = restored.execute(request_number, 0, command);
         let Err(Refusal::Revoked(by)) = refused else { panic!("{refused:?}") };
         assert_eq!(by.reason.as_deref(), Some("restored from a backup"));
     }
@@ -338,7 +340,7 @@ fn set_one_day_lifetime(put: &mut PutRecord) {
 #[test]
 fn restore_revokes_expiring_records_even_from_an_older_level() {
     let mut world = World::new();
-    let before = Position::new(0, LogIndex(world.index + 1), 0);
+    let pre_backup_position = Position::new(0, LogIndex(world.index + 1), 0);
     world.put("session", set_one_day_lifetime).unwrap();
     world.put("client", |_| {}).unwrap();
     assert!(world.restore(true).has_record("session"));
@@ -348,11 +350,11 @@ fn restore_revokes_expiring_records_even_from_an_older_level() {
     assert_eq!(level::in_force(&restored.tables).unwrap(), Level::KNOWN);
 
     // A write that is based on an authentication before the restore is refused.
-    let late = restored.put("session", |put| {
+    let late_write = restored.put("session", |put| {
         set_one_day_lifetime(put);
-        put.authenticated_at = Some(before);
+        put.authenticated_at = Some(pre_backup_position);
     });
-    assert!(matches!(late, Err(Refusal::Revoked(_))), "{late:?}");
+    assert!(matches!(late_write, Err(Refusal::Revoked(_))), "{late_write:?}");
     assert!(!restored.restore(true).has_record("session"), "a second restore revived the record");
 
     // The revoked record's key can be reused, and a permanent record can be given a lifetime.
@@ -397,8 +399,8 @@ fn restore_uses_record_kind_declarations_from_the_backup() {
     declare(&mut restored, "session", false);
     declare(&mut restored, "api-token", false);
     assert_eq!(kinds.map(|kind| restored.has_record(kind)), [true, false, false, false]);
-    let again = restored.restore(false);
-    assert_eq!(kinds.map(|kind| again.has_record(kind)), [false; 4]);
+    let restored_again = restored.restore(false);
+    assert_eq!(kinds.map(|kind| restored_again.has_record(kind)), [false; 4]);
 }
 
 #[test]
@@ -428,22 +430,22 @@ fn second_restore_does_not_revive_one_time_records() {
     world.put("invitation", |_| {}).unwrap();
 
     // A second record with a precondition shows the restore that this kind is for one-time use.
-    let other = |put: &mut PutRecord| put.key = KeyDigest([2; 16]);
-    let guarded = world.put("invitation", |put| {
-        other(put);
+    let use_second_key = |put: &mut PutRecord| put.key = KeyDigest([2; 16]);
+    let put_result = world.put("invitation", |put| {
+        use_second_key(put);
         put.preconditions = vec![Precondition { name: "a".into(), digest: KeyDigest([3; 16]) }];
     });
-    guarded.unwrap();
+    put_result.unwrap();
 
     let mut restored = world.restore(false);
     // Overwrite the second record without its precondition. The next backup then contains no sign
     // that this kind is for one-time use.
-    restored.put("invitation", other).unwrap();
+    restored.put("invitation", use_second_key).unwrap();
     assert!(!restored.restore(false).has_record("invitation"));
 }
 
 #[test]
-fn a_record_from_a_backup_is_consumed_only_after_it_was_written_again() {
+fn restored_record_cannot_be_consumed_until_it_is_rewritten() {
     let mut world = World::new();
     world.put("invitation", |_| {}).unwrap();
     let mut restored = world.restore(false);
@@ -487,42 +489,42 @@ fn backup_lists_certificate_names_and_restore_can_revoke_them() {
 #[test]
 fn request_sent_before_a_restore_is_refused_as_stale() {
     let world = World::new();
-    for keep in [false, true] {
-        let mut restored = world.restore(keep);
-        let late = restored.now.plus(DurationMs(700_000));
+    for keep_logins in [false, true] {
+        let mut restored = world.restore(keep_logins);
+        let expiry = restored.now.plus(DurationMs(700_000));
 
         // The request arrives 1,000 ms after the restore, so at an age of 1,001 ms it predates it.
         assert_eq!(
-            restored.present_proof(2, 1_001, late),
+            restored.present_proof(2, 1_001, expiry),
             Err(Refusal::StaleRequest),
-            "keep: {keep}"
+            "keep: {keep_logins}"
         );
-        assert_eq!(restored.present_proof(3, 10, late), Ok(Done::Fresh), "keep: {keep}");
+        assert_eq!(restored.present_proof(3, 10, expiry), Ok(Done::Fresh), "keep: {keep_logins}");
     }
 }
 
 #[test]
-fn restore_refuses_lagging_clock_low_base_and_unknown_tenant() {
+fn restore_refuses_a_lagging_clock_a_low_start_position_and_an_unknown_tenant() {
     let world = World::new();
     let (header, survey, mut tables) = world.back_up();
-    let behind = plan(UnixMs(world.now.0 - 60_000), false);
-    let refused = backup::restore(&mut tables, &header, &survey, &behind);
+    let lagging_plan = plan(UnixMs(world.now.0 - 60_000), false);
+    let refused = backup::restore(&mut tables, &header, &survey, &lagging_plan);
     assert!(matches!(refused, Err(RestoreError::ClockBehind { behind_ms: 60_000 })));
 
-    let low = Plan { base: 0, ..plan(world.now, false) };
-    let refused = backup::restore(&mut tables, &header, &survey, &low);
+    let low_base_plan = Plan { base: 0, ..plan(world.now, false) };
+    let refused = backup::restore(&mut tables, &header, &survey, &low_base_plan);
     assert!(matches!(refused, Err(RestoreError::PositionTooLow { .. })));
 
-    let mut foreign = plan(world.now, false);
-    foreign.keep.insert(TenantId::new("nobody").unwrap());
-    let refused = backup::restore(&mut tables, &header, &survey, &foreign);
+    let mut unknown_tenant_plan = plan(world.now, false);
+    unknown_tenant_plan.keep.insert(TenantId::new("nobody").unwrap());
+    let refused = backup::restore(&mut tables, &header, &survey, &unknown_tenant_plan);
     assert!(matches!(refused, Err(RestoreError::NoTenant(_))));
     assert!(header.meta.position < Position::new(plan(world.now, false).base, LogIndex(2), 0));
 }
 
 #[test]
 fn status_list_indices_are_not_reused_after_a_restore() {
-    for keep in [false, true] {
+    for keep_logins in [false, true] {
         let mut world = World::new();
         world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
         let key =
@@ -534,9 +536,9 @@ fn status_list_indices_are_not_reused_after_a_restore() {
         world.execute(3, 0, Operation::SetIssuer(Box::new(set))).unwrap();
 
         // Tracks a new access token, and returns its list number and its index in that list.
-        let track = |world: &mut World, name: u8| {
+        let track = |world: &mut World, request_number: u8| {
             let track = TrackAccessToken { claims: AccessClaims::default(), expires_at: None };
-            match world.execute(name, 0, Operation::TrackAccessToken(Box::new(track))) {
+            match world.execute(request_number, 0, Operation::TrackAccessToken(Box::new(track))) {
                 Ok(Done::AccessTokenTracked(reference)) => {
                     let list =
                         reference.uri.strip_prefix("https://j/t/acme/status-lists/").unwrap();
@@ -546,16 +548,16 @@ fn status_list_indices_are_not_reused_after_a_restore() {
             }
         };
 
-        let mut early = world.restore(keep);
-        let (list, known) = track(&mut world, 4);
+        let mut restored_early = world.restore(keep_logins);
+        let (list, known_index) = track(&mut world, 4);
         assert_eq!(list, 0);
         // This backup contains no tracked token. The old cluster may have used list 0 after the
         // backup, so the restored cluster treats that list as lost.
-        let allocation = tracked::load_slots(&early.tables, &tenant()).unwrap();
+        let allocation = tracked::load_slots(&restored_early.tables, &tenant()).unwrap();
         assert!(allocation.has_list(0) && allocation.has_lost(0));
-        assert_eq!(track(&mut early, 5).0, 64);
+        assert_eq!(track(&mut restored_early, 5).0, 64);
 
-        let mut restored = world.restore(keep);
+        let mut restored = world.restore(keep_logins);
         // This index is assigned after the backup, so the restored state doesn't know it.
         assert_eq!(track(&mut world, 5).0, 0);
         let (list, _) = track(&mut restored, 6);
@@ -570,29 +572,32 @@ fn status_list_indices_are_not_reused_after_a_restore() {
 
         // Every token that may have been issued after the backup is denied. The restore also
         // revokes the known token, unless it keeps the tenant's logins.
-        let mut first = StatusList::new(0);
-        while !first.update_step(&restored.tables, restored.machine.meta(), &tenant(), 100).unwrap()
-        {
-        }
-        let denied: u32 = first.bits().iter().map(|byte| byte.count_ones()).sum();
-        assert_eq!(denied, STATUS_LIST_LEN as u32 - u32::from(keep));
-        let is_denied = first.bits()[known as usize / 8] & (1 << (known % 8)) != 0;
-        assert_eq!(is_denied, !keep);
+        let mut first_list = StatusList::new(0);
+        while !first_list
+            .update_step(&restored.tables, restored.machine.meta(), &tenant(), 100)
+            .unwrap()
+        {}
+        let denied: u32 = first_list.bits().iter().map(|byte| byte.count_ones()).sum();
+        assert_eq!(denied, STATUS_LIST_LEN as u32 - u32::from(keep_logins));
+        let is_denied = first_list.bits()[known_index as usize / 8] & (1 << (known_index % 8)) != 0;
+        assert_eq!(is_denied, !keep_logins);
     }
 }
 
 #[test]
 fn import_of_pre_restore_token_is_refused_unless_logins_were_kept() {
-    for (keep, after_ms, is_imported) in [(false, 0, false), (true, 0, true), (false, 1, true)] {
+    for (keep_logins, after_ms, is_imported) in
+        [(false, 0, false), (true, 0, true), (false, 1, true)]
+    {
         let mut world = World::new();
         world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
-        let mut world = world.restore(keep);
+        let mut world = world.restore(keep_logins);
 
         let subject = SubjectId::new("alice").unwrap();
         let client = ClientId::new("web").unwrap();
         let new = CreateFamily::new(FamilyId([1; 16]), SecretDigest([1; 16]), subject, client);
         let issued_at = Some(world.now.plus(DurationMs(after_ms)));
         let outcome = world.execute(3, 0, CreateFamily { opaque: true, issued_at, ..new }.into());
-        assert_eq!(outcome.is_ok(), is_imported, "{keep}, {after_ms}: {outcome:?}");
+        assert_eq!(outcome.is_ok(), is_imported, "{keep_logins}, {after_ms}: {outcome:?}");
     }
 }

@@ -9,12 +9,12 @@ use jeton_core::reply::*;
 use crate::fixture::{State, family, number};
 
 /// A state in which `alice` creates many families, and the number of her login attempts so far.
-struct Logins {
+struct LoginFixture {
     state: State,
     count: u64,
 }
 
-impl Logins {
+impl LoginFixture {
     fn new() -> Self {
         Self { state: State::new(), count: 0 }
     }
@@ -63,7 +63,7 @@ fn exceeded_limit(outcome: Result<Done, Refusal>) -> String {
 
 #[test]
 fn first_capped_login_evicts_up_to_the_roster_size_limit() {
-    let mut logins = Logins::new();
+    let mut logins = LoginFixture::new();
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX + 1);
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::EvictOldest)), "ROSTER_MEMBERS_MAX");
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::Deny)), "ROSTER_MEMBERS_MAX");
@@ -87,13 +87,13 @@ fn first_capped_login_evicts_up_to_the_roster_size_limit() {
 
 #[test]
 fn first_capped_login_scans_a_bounded_number_of_families() {
-    let mut logins = Logins::new();
+    let mut logins = LoginFixture::new();
     logins.create_uncapped(limits::ROSTER_SEARCH_MAX);
     logins.revoke_all();
     assert_eq!(evicted_count(logins.create_capped(CapPolicy::Deny)), 0, "all are revoked");
 
     // With one more family, the scan exceeds its limit, even though all families are revoked.
-    let mut logins = Logins::new();
+    let mut logins = LoginFixture::new();
     logins.create_uncapped(limits::ROSTER_SEARCH_MAX + 1);
     logins.revoke_all();
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::Deny)), "ROSTER_SEARCH_MAX");
@@ -101,11 +101,11 @@ fn first_capped_login_scans_a_bounded_number_of_families() {
 
 #[test]
 fn oversized_roster_is_dropped_and_rebuilt() {
-    let mut logins = Logins::new();
+    let mut logins = LoginFixture::new();
     assert_eq!(evicted_count(logins.create_capped(CapPolicy::Deny)), 0);
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX - 1);
-    let full = Err(Refusal::CapReached { max: 3 });
-    assert_eq!(logins.create_capped(CapPolicy::Deny), full, "the roster is at its limit");
+    let cap_reached = Err(Refusal::CapReached { max: 3 });
+    assert_eq!(logins.create_capped(CapPolicy::Deny), cap_reached, "the roster is at its limit");
 
     // One more family drops the roster, and there are too many families to rebuild it.
     logins.create_uncapped(1);
@@ -114,5 +114,5 @@ fn oversized_roster_is_dropped_and_rebuilt() {
     logins.revoke_all();
     assert_eq!(evicted_count(logins.create_capped(CapPolicy::Deny)), 0, "the roster was rebuilt");
     logins.create_uncapped(2);
-    assert_eq!(logins.create_capped(CapPolicy::Deny), full);
+    assert_eq!(logins.create_capped(CapPolicy::Deny), cap_reached);
 }

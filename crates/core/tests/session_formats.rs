@@ -47,13 +47,13 @@ fn truncated_session_is_not_mistaken_for_another_user_or_a_logout() {
         // Start at two bytes, because an empty session has no bytes in PHP and one byte in
         // MessagePack.
         for end in 2..bytes.len() {
-            let found = read(&bytes[..end], field_path);
-            let is_unparsable = matches!(found, PathContent::Malformed | PathContent::OtherFormat);
+            let parsed = read(&bytes[..end], field_path);
+            let is_unparsable = matches!(parsed, PathContent::Malformed | PathContent::OtherFormat);
             // PHP's session format has no terminator, so a session that is truncated between two
             // fields is still valid.
             let looks_complete = ["php", "symfony"].contains(&name)
-                && (found == content || found == PathContent::Nothing);
-            assert!(is_unparsable || looks_complete, "{name}, {end} bytes: {found:?}");
+                && (parsed == content || parsed == PathContent::Nothing);
+            assert!(is_unparsable || looks_complete, "{name}, {end} bytes: {parsed:?}");
         }
     }
 }
@@ -86,8 +86,8 @@ fn json_parsing_matches_common_application_parsers() {
     }
 
     // JSON inside a string may be user input, so the parser must not descend into it.
-    let typed = r#"{"passport":"{\"user\":\"bob\"}"}"#;
-    assert_eq!(read(typed, "passport.user"), PathContent::Nothing);
+    let json_in_string = r#"{"passport":"{\"user\":\"bob\"}"}"#;
+    assert_eq!(read(json_in_string, "passport.user"), PathContent::Nothing);
 }
 
 #[test]

@@ -22,12 +22,12 @@ struct SessionFixture(State);
 
 impl SessionFixture {
     fn new() -> Self {
-        let mut store = Self(State::new());
-        store.session("s").unwrap();
-        store
+        let mut fixture = Self(State::new());
+        fixture.create_session("s").unwrap();
+        fixture
     }
 
-    fn session(&mut self, name: &str) -> Result<Done, Refusal> {
+    fn create_session(&mut self, name: &str) -> Result<Done, Refusal> {
         self.0.execute(Operation::CreateSession(Box::new(CreateSession {
             session: sid(name),
             subject: alice(),
@@ -51,7 +51,7 @@ impl SessionFixture {
         }))
     }
 
-    fn end(&mut self) -> SessionEnded {
+    fn end_session(&mut self) -> SessionEnded {
         match self.0.execute(Operation::EndSession(EndSession { session: sid("s"), reason: None }))
         {
             Ok(Done::SessionEnded(ended)) => ended,
@@ -63,17 +63,17 @@ impl SessionFixture {
 #[test]
 fn end_session_reply_lists_clients_up_to_the_limit() {
     for (clients, more) in [(limits::NOTIFIED_CLIENTS_MAX, false), (129, true)] {
-        let mut store = SessionFixture::new();
+        let mut fixture = SessionFixture::new();
         for client in 0..clients {
-            store.bind_family(client).unwrap();
+            fixture.bind_family(client).unwrap();
         }
 
-        let ended = store.end();
+        let ended = fixture.end_session();
         assert_eq!((ended.clients.len(), ended.more), (limits::NOTIFIED_CLIENTS_MAX, more));
 
         // The remaining clients can be listed even after the session has ended.
         let last = ended.clients.last();
-        let rest = read::session_clients(&store.0.tables, T0, &acme(), &sid("s"), last, 10);
+        let rest = read::session_clients(&fixture.0.tables, T0, &acme(), &sid("s"), last, 10);
         let rest = rest.unwrap();
         assert_eq!(rest.rows.len(), clients - limits::NOTIFIED_CLIENTS_MAX);
         assert_eq!(rest.next, None);
@@ -82,69 +82,76 @@ fn end_session_reply_lists_clients_up_to_the_limit() {
 
 #[test]
 fn session_client_count_is_limited() {
-    let mut store = SessionFixture::new();
+    let mut fixture = SessionFixture::new();
     for client in 0..limits::SESSION_CLIENTS_MAX {
-        store.bind_family(client).unwrap();
+        fixture.bind_family(client).unwrap();
     }
 
-    let before = store.0.tables.clone();
-    let rows = store.0.tables.rows().count();
-    let refusal = store.bind_family(limits::SESSION_CLIENTS_MAX).unwrap_err();
+    let tables_before = fixture.0.tables.clone();
+    let row_count_before = fixture.0.tables.rows().count();
+    let refusal = fixture.bind_family(limits::SESSION_CLIENTS_MAX).unwrap_err();
     assert!(matches!(refusal, Refusal::LimitReached { max: 1_024, .. }), "{refusal:?}");
 
     // Only two rows were added: the cached refusal and its expiry entry.
-    assert_eq!(store.0.tables.rows().count(), rows + 2);
-    assert!(before.rows().all(|(key, value)| store.0.tables.rows().any(|row| row == (key, value))));
+    assert_eq!(fixture.0.tables.rows().count(), row_count_before + 2);
+    assert!(
+        tables_before.rows().all(|(key, value)| fixture
+            .0
+            .tables
+            .rows()
+            .any(|row| row == (key, value)))
+    );
 
     // A client that the session already has can still get another family.
-    store.bind_family(7).unwrap();
+    fixture.bind_family(7).unwrap();
 
     // The listing returns all clients, over several pages.
-    let mut seen = Vec::new();
-    let mut after = None;
+    let mut listed_clients = Vec::new();
+    let mut cursor = None;
     loop {
-        let tables = &store.0.tables;
-        let s = sid("s");
-        let page = read::session_clients(tables, T0, &acme(), &s, after.as_ref(), 1_000);
+        let tables = &fixture.0.tables;
+        let session = sid("s");
+        let page = read::session_clients(tables, T0, &acme(), &session, cursor.as_ref(), 1_000);
         let page = page.unwrap();
-        seen.extend(page.rows);
-        after = page.next;
-        if after.is_none() {
+        listed_clients.extend(page.rows);
+        cursor = page.next;
+        if cursor.is_none() {
             break;
         }
     }
 
-    assert_eq!(seen.len(), limits::SESSION_CLIENTS_MAX);
-    assert!(seen.is_sorted_by(|a, b| a < b), "clients must be sorted and unique");
+    assert_eq!(listed_clients.len(), limits::SESSION_CLIENTS_MAX);
+    assert!(listed_clients.is_sorted_by(|a, b| a < b), "clients must be sorted and unique");
 }
 
 #[test]
 fn session_listing_respects_the_page_size() {
-    let mut store = SessionFixture::new();
+    let mut fixture = SessionFixture::new();
     for session in 0..300 {
-        store.session(&format!("t{session:03}")).unwrap();
+        fixture.create_session(&format!("t{session:03}")).unwrap();
     }
 
-    let mut seen = Vec::new();
-    let mut after = None;
+    let mut listed_sessions = Vec::new();
+    let mut cursor = None;
     loop {
         // `true` includes ended sessions.
-        let page = read::sessions(&store.0.tables, T0, &acme(), &alice(), after.as_ref(), 50, true);
+        let page =
+            read::sessions(&fixture.0.tables, T0, &acme(), &alice(), cursor.as_ref(), 50, true);
         let page = page.unwrap();
         assert!(page.rows.len() <= 50);
         assert!(page.rows.iter().all(|view| view.payload.is_empty()), "no payloads in listings");
-        seen.extend(page.rows.into_iter().map(|view| view.session));
-        after = page.next;
-        if after.is_none() {
+        listed_sessions.extend(page.rows.into_iter().map(|view| view.session));
+        cursor = page.next;
+        if cursor.is_none() {
             break;
         }
     }
 
-    assert_eq!(seen.len(), 301);
-    seen.dedup();
-    assert_eq!(seen.len(), 301, "a session was listed twice");
+    assert_eq!(listed_sessions.len(), 301);
+    listed_sessions.dedup();
+    assert_eq!(listed_sessions.len(), 301, "a session was listed twice");
 
     // A row limit of 0 still returns one row.
-    let page = read::sessions(&store.0.tables, T0, &acme(), &alice(), None, 0, true);
+    let page = read::sessions(&fixture.0.tables, T0, &acme(), &alice(), None, 0, true);
     assert_eq!(page.unwrap().rows.len(), 1);
 }

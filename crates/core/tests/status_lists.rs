@@ -41,7 +41,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
 /// A token has an indirect root if something that its claims don't name can revoke it, such as a
 /// parent family. Only such tokens must be checked again after every revocation.
 #[test]
-fn only_tokens_with_indirect_roots_are_always_reevaluated() {
+fn tracked_token_is_flagged_if_its_claims_omit_a_root() {
     for (setup, token, has_indirect_roots) in [
         ("create f device=phone", "family=f", false),
         ("session s subject=alice ; create f session=s device=phone", "family=f", false),
@@ -61,8 +61,8 @@ fn only_tokens_with_indirect_roots_are_always_reevaluated() {
         story.execute(&format!("track t {token}"));
 
         let tenant = TenantId::new("acme").unwrap();
-        let found = tracked::page(story.store(), &tenant, 0..1, 1).unwrap();
-        assert_eq!(found[0].1.hangs_elsewhere, has_indirect_roots, "{setup}: {token}");
+        let tracked_tokens = tracked::page(story.store(), &tenant, 0..1, 1).unwrap();
+        assert_eq!(tracked_tokens[0].1.hangs_elsewhere, has_indirect_roots, "{setup}: {token}");
     }
 }
 

@@ -79,8 +79,8 @@ pub const T0: UnixMs = UnixMs(1_800_000_000_000);
 
 /// Derives a 16-byte id from a name.
 fn id_from_name(word: &str) -> [u8; 16] {
-    let low = row_digest(b"story", word.as_bytes());
-    low.to_be_bytes()
+    let digest = row_digest(b"story", word.as_bytes());
+    digest.to_be_bytes()
 }
 
 /// Collects the replies, events and notices of one entry.
@@ -238,7 +238,7 @@ impl<S: Store> Story<S> {
             let words = StoryCommand::new(part);
             match self.execute_read(&words) {
                 Some(output) => out.push_str(&output),
-                None => commands.push((self.command(&words), words)),
+                None => commands.push((self.build_command(&words), words)),
             }
         }
         if !commands.is_empty() {
@@ -267,38 +267,38 @@ impl<S: Store> Story<S> {
         let (times, line) = line.split_once(' ').expect("usage: times COUNT COMMAND");
         let times: u64 = times.parse().unwrap();
 
-        let mut last = String::new();
+        let mut last_output = String::new();
         for from in (1..=times).step_by(1_000) {
             let numbers = from..=times.min(from + 999);
             let lines = numbers.map(|n| line.replace('#', &n.to_string()));
-            last = self.execute(&lines.collect::<Vec<_>>().join(" ; "));
+            last_output = self.execute(&lines.collect::<Vec<_>>().join(" ; "));
         }
 
         // Indented lines are events and notices, not replies.
-        let output = last.lines().rfind(|line| !line.starts_with(' ')).unwrap();
+        let output = last_output.lines().rfind(|line| !line.starts_with(' ')).unwrap();
         format!("{output}\n")
     }
 
     /// Executes `serve 30`: applies one entry per second for 30 s. In contrast, `clock +30s` leaves
     /// a gap between entries, which the state machine treats as an outage.
     fn serve_for_seconds(&mut self, seconds: &str) -> String {
-        let mut now = String::new();
+        let mut clock_output = String::new();
         for _ in 0..seconds.parse::<u32>().unwrap() {
-            now = self.execute("clock +1s");
+            clock_output = self.execute("clock +1s");
             self.execute("digest");
         }
-        now
+        clock_output
     }
 
     /// Executes `run 10`: 10 idle minutes with one digest entry per minute.
     fn idle_for_minutes(&mut self, minutes: &str) -> String {
         let minutes = 0..minutes.parse::<u32>().unwrap();
-        let mut now = String::new();
+        let mut clock_output = String::new();
         for _ in minutes {
-            now = self.execute("clock +1m");
+            clock_output = self.execute("clock +1m");
             self.execute("digest");
         }
-        now
+        clock_output
     }
 
     /// Executes `crowd f.0 16`: 16 racing rotations of `f.0`, with the successors `crowd-0`,
@@ -320,26 +320,26 @@ impl<S: Store> Story<S> {
         }
 
         self.request_count += 1;
-        let fresh = format!("request {}", self.request_count);
-        let id = RequestId(id_from_name(words.get("id").unwrap_or(&fresh)));
+        let default_name = format!("request {}", self.request_count);
+        let id = RequestId(id_from_name(words.get("id").unwrap_or(&default_name)));
         let age = words.get("age").map_or(DurationMs(0), words::parse_duration);
         Some(RequestName { id, age })
     }
 
-    fn command(&mut self, words: &StoryCommand) -> Command {
-        let maintenance =
+    fn build_command(&mut self, words: &StoryCommand) -> Command {
+        let is_maintenance =
             matches!(words.verb(), "sweep" | "digest" | "expire" | "mark" | "level" | "back");
-        let request = if maintenance { None } else { self.request(words) };
+        let request = if is_maintenance { None } else { self.request(words) };
         if words.verb() == "tenant" {
             self.tenant = TenantId::new(words.noun()).unwrap();
         }
 
-        let operation = self.operation(words, request);
-        let tenant = (!maintenance).then(|| self.tenant.clone());
+        let operation = self.build_operation(words, request);
+        let tenant = (!is_maintenance).then(|| self.tenant.clone());
         Command { tenant, request, operation }
     }
 
-    fn operation(&mut self, words: &StoryCommand, request: Option<RequestName>) -> Operation {
+    fn build_operation(&mut self, words: &StoryCommand, request: Option<RequestName>) -> Operation {
         let reason = words.get("reason").map(Arc::from);
         let client = words.get("client").map(|name| ClientId::new(name).unwrap());
         let device = words.get("device").map(|name| DeviceId::new(name).unwrap());
@@ -361,7 +361,7 @@ impl<S: Store> Story<S> {
                 let kid = Kid(words.noun().parse().unwrap());
                 Operation::MarkKeyCompromised(MarkKeyCompromised { kid })
             }
-            "create" => self.create(words).into(),
+            "create" => self.build_create_family(words).into(),
             "rotate" => Operation::Rotate(Box::new(Rotate {
                 token: self.token(words),
                 successor: SecretDigest(match words.get("mint") {
@@ -409,8 +409,8 @@ impl<S: Store> Story<S> {
                 let subject = SubjectId::new(words.noun()).unwrap();
                 Operation::RequireReauthentication(RequireReauthentication { subject, reason })
             }
-            "session" => sessions::create(words).into(),
-            "touch-session" => sessions::touch(words).into(),
+            "session" => sessions::parse_create(words).into(),
+            "touch-session" => sessions::parse_touch(words).into(),
             "end-grant" => {
                 let grant = GrantId::new(words.noun()).unwrap();
                 Operation::RevokeGrant(RevokeGrant { grant, reason })
@@ -443,7 +443,7 @@ impl<S: Store> Story<S> {
         }
     }
 
-    fn create(&mut self, words: &StoryCommand) -> CreateFamily {
+    fn build_create_family(&mut self, words: &StoryCommand) -> CreateFamily {
         let name = words.noun().to_owned();
 
         // With `again=`, the name is reused for a new family, so forget the old tokens.
@@ -472,7 +472,7 @@ impl<S: Store> Story<S> {
             authenticated_at: words.get("authenticated").map(words::parse_position),
             cap: words.cap(),
             session: words.get("session").map(sessions::session),
-            code: records::code(words),
+            code: records::parse_code(words),
             grant: words.get("grant").map(|name| GrantId::new(name).unwrap()),
             parent: words.get("parent").map(|name| FamilyId(id_from_name(name))),
             issued_at: words.get("issued").map(|after| T0.plus(words::parse_duration(after))),
@@ -521,7 +521,7 @@ impl<S: Store> Story<S> {
         let index = LogIndex(self.index);
         let lease_advance = std::mem::take(&mut self.pending_lease_time);
         let entry = Entry { stamp: self.now, lease_advance, commands };
-        let before =
+        let rows_before =
             matches!(read_path_result, Some(RotationRead::Settled(_))).then(|| self.store.rows());
         let mut collector = ReplyCollector::default();
         self.store.apply(index, &entry, &mut collector);
@@ -540,7 +540,7 @@ impl<S: Store> Story<S> {
         // If the rotation needed no entry, applying one must give the same reply and no effect.
         if let Some(RotationRead::Settled(reply)) = &read_path_result {
             assert_eq!(reply.outcome, collector.replies[0].outcome, "the read path disagrees");
-            assert_eq!(before.as_ref(), Some(&rows), "a read-path reply changes no rows");
+            assert_eq!(rows_before.as_ref(), Some(&rows), "a read-path reply changes no rows");
             assert!(collector.events.is_empty(), "a read-path reply emits no events");
         }
 
@@ -561,7 +561,7 @@ impl<S: Store> Story<S> {
             if let LeaseNotice::Settled { reply, .. } = notice {
                 self.coverage.record_waiter_reply(reply);
             }
-            locks::notice(&mut out, notice);
+            locks::write_notice(&mut out, notice);
         }
         out
     }
@@ -576,10 +576,17 @@ impl<S: Store> Story<S> {
 
         let meta = self.store.meta();
         let tenant = &self.tenant;
-        let known = DecodedTenants::default().get(&self.store, tenant).unwrap();
+        let decoded_tenant = DecodedTenants::default().get(&self.store, tenant).unwrap();
         Some(
-            read::try_rotation(&self.store, meta, self.now, known.as_ref(), name, operation)
-                .unwrap(),
+            read::try_rotation(
+                &self.store,
+                meta,
+                self.now,
+                decoded_tenant.as_ref(),
+                name,
+                operation,
+            )
+            .unwrap(),
         )
     }
 

@@ -76,12 +76,12 @@ fn revoke_by_address(state: &mut State, name: &str) {
 /// Creates rows of every kind that the subject index covers, with ids starting at `first_id`. The
 /// exception is an ended family that the sweep has removed from the family indexes, which has its
 /// own test.
-fn create_indexed_data(state: &mut State, name: &str, first: u64) {
+fn create_indexed_data(state: &mut State, name: &str, first_id: u64) {
     let key = format!("session:{name}");
     state.execute(redis(&format!("SET {key} v EX 1000"), &key, Some(name))).unwrap();
     state.execute(track(name)).unwrap();
     revoke_by_address(state, name);
-    create_personal_data(state, name, first);
+    create_personal_data(state, name, first_id);
 }
 
 /// Counts of table reads, writes and bytes.
@@ -181,20 +181,20 @@ fn counted_erasure(state: &mut State) -> Vec<Work> {
 /// Exports alice. Returns her rows in the order of their keys, and the work of each page.
 fn counted_export(state: &mut State, rows_max: usize) -> (Vec<SubjectRow>, Vec<Work>) {
     let mut cursor = None;
-    let mut all = Vec::new();
+    let mut exported_rows = Vec::new();
     let mut pages = Vec::new();
     loop {
         let tables = CountedTables::new(&mut state.tables);
         let (rows, next) =
             page(&tables, &acme(), &subject("alice"), cursor.as_ref(), rows_max).unwrap();
-        all.extend(rows);
+        exported_rows.extend(rows);
         pages.push(tables.work.get());
 
         let Some(next) = next else { break };
         cursor = Some(codec::decode::<SubjectCursor>(&codec::encode(&next), 2_048).unwrap());
     }
-    all.sort();
-    (all, pages)
+    exported_rows.sort();
+    (exported_rows, pages)
 }
 
 fn keys_of_kind(state: &State, kind: &str) -> BTreeSet<Bytes> {
@@ -213,7 +213,7 @@ fn without_index(state: &State) -> State {
 
     // The expiry entries without a tenant are those that schedule the backfill.
     let backfill = keys_of_kind(state, "expiry").into_iter();
-    let backfill: Vec<_> = backfill.filter(|key| inspect::tenant_of(key).is_none()).collect();
+    let backfill: Vec<_> = backfill.filter(|key| inspect::owning_tenant(key).is_none()).collect();
 
     for (key, value) in state.tables.rows().filter(|(key, _)| !backfill.contains(key)) {
         match inspect::kind_name(key) {
@@ -248,7 +248,7 @@ fn create_unrelated_families(state: &mut State, tenant: &str, families: u64) {
 fn erasure_and_export_cost_is_independent_of_other_subjects() {
     // Returns the reads and writes of an export and of an erasure, and the number of entries that
     // the erasure takes without the index.
-    let work = |others: u64| {
+    let measure = |others: u64| {
         let mut state = state_at(Level::KNOWN);
         create_indexed_data(&mut state, "alice", 1);
         state.execute_as("other", fixture::tenant(), DurationMs(0)).unwrap();
@@ -256,17 +256,17 @@ fn erasure_and_export_cost_is_independent_of_other_subjects() {
         (1..=others)
             .for_each(|nth| create_indexed_data(&mut state, &format!("user-{nth}"), 10 * nth));
 
-        let rows = |steps: Vec<Work>| -> Vec<_> {
+        let access_counts = |steps: Vec<Work>| -> Vec<_> {
             steps.iter().map(|work| (work.reads, work.writes)).collect()
         };
-        let old = counted_erasure(&mut without_index(&state));
+        let unindexed_erasure = counted_erasure(&mut without_index(&state));
         let export = counted_export(&mut state, 64).1;
         let erasure = counted_erasure(&mut state);
-        (rows(export), rows(erasure), old.len())
+        (access_counts(export), access_counts(erasure), unindexed_erasure.len())
     };
 
-    let few = work(1);
-    let many = work(200);
+    let few = measure(1);
+    let many = measure(200);
     assert_eq!((&few.0, &few.1), (&many.0, &many.1));
     assert_eq!(many.1.len(), 1, "the erasure should take a single entry");
     assert!(many.2 > few.2, "without the index, the cost should grow with other subjects");
@@ -275,7 +275,7 @@ fn erasure_and_export_cost_is_independent_of_other_subjects() {
 #[test]
 fn subject_index_adds_no_cost_to_frequent_writes() {
     // Returns the reads and writes of a login, a rotation and the save of a Redis session.
-    let work = |level| {
+    let measure = |level| {
         let mut state = state_at(level);
         state.execute(family(|new| new.family = FamilyId(number(1)))).unwrap();
         let session = || redis("SET s v EX 1000", "s", Some("alice"));
@@ -304,15 +304,15 @@ fn subject_index_adds_no_cost_to_frequent_writes() {
             .map(|cost| (cost.reads, cost.writes))
     };
 
-    let mut expected = work(UNINDEXED_LEVEL);
+    let mut expected = measure(UNINDEXED_LEVEL);
     // At the newer level, a login makes one more read, which is unrelated to the index. It checks
     // whether the replay of an authorization code has already revoked the family's id.
     expected[0].0 += 1;
-    assert_eq!(work(Level::KNOWN), expected);
+    assert_eq!(measure(Level::KNOWN), expected);
 }
 
 #[test]
-fn no_step_reads_and_writes_more_than_two_mebibytes() {
+fn each_export_backfill_and_erasure_step_touches_at_most_two_mebibytes() {
     let mut state = state_at(UNINDEXED_LEVEL);
     let large = "x".repeat(256 * 1024);
 
@@ -350,17 +350,18 @@ fn no_step_reads_and_writes_more_than_two_mebibytes() {
 
 #[test]
 fn erasure_completes_when_the_level_is_raised_at_any_step() {
-    let mut before = state_at(UNINDEXED_LEVEL);
-    create_unrelated_families(&mut before, "acme", 400);
-    create_indexed_data(&mut before, "alice", 1);
-    create_indexed_data(&mut before, "bobby", 100);
+    let mut initial_state = state_at(UNINDEXED_LEVEL);
+    create_unrelated_families(&mut initial_state, "acme", 400);
+    create_indexed_data(&mut initial_state, "alice", 1);
+    create_indexed_data(&mut initial_state, "bobby", 100);
 
-    let mut expected = without_index(&before);
-    let steps = counted_erasure(&mut expected).len();
-    for taken in 1..steps {
-        let mut state = without_index(&before);
+    let mut expected = without_index(&initial_state);
+    let step_count = counted_erasure(&mut expected).len();
+    for steps_before_upgrade in 1..step_count {
+        let mut state = without_index(&initial_state);
         let mut cursor = None;
-        (0..taken).for_each(|_| cursor = erase_step(&mut state, "alice", cursor.take(), 1_000));
+        (0..steps_before_upgrade)
+            .for_each(|_| cursor = erase_step(&mut state, "alice", cursor.take(), 1_000));
         state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         assert!(is_backfilling(&state));
         while cursor.is_some() {
@@ -370,7 +371,7 @@ fn erasure_completes_when_the_level_is_raised_at_any_step() {
         assert_eq!(
             count_rows_containing(&state, "alice"),
             count_rows_containing(&expected, "alice"),
-            "after {taken} steps"
+            "after {steps_before_upgrade} steps"
         );
         assert_eq!(
             count_rows_containing(&without_index(&state), "bobby"),
@@ -384,20 +385,20 @@ fn an_export_that_began_before_the_index_was_complete_returns_each_row_once() {
     let mut state = state_at(UNINDEXED_LEVEL);
     create_indexed_data(&mut state, "alice", 1);
     let expected = counted_export(&mut state, 64).0;
-    let next = |state: &State, cursor: Option<&SubjectCursor>| {
+    let next_page = |state: &State, cursor: Option<&SubjectCursor>| {
         page(&state.tables, &acme(), &subject("alice"), cursor, 8).unwrap()
     };
 
-    let (mut all, mut cursor) = next(&state, None);
+    let (mut exported_rows, mut cursor) = next_page(&state, None);
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     while cursor.is_some() {
-        let (rows, more) = next(&state, cursor.as_ref());
-        all.extend(rows);
-        cursor = more;
+        let (rows, next_cursor) = next_page(&state, cursor.as_ref());
+        exported_rows.extend(rows);
+        cursor = next_cursor;
     }
 
-    all.sort();
-    assert_eq!(all, expected);
+    exported_rows.sort();
+    assert_eq!(exported_rows, expected);
 }
 
 #[test]
@@ -453,8 +454,8 @@ type Event = (u8, usize, u64, u64);
 /// Many random operations are invalid in the current state, so refusals are ignored.
 fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): Event) {
     let name = ["alice", "alice", "bobby", "carol"][subject_number];
-    let sid = |nth: u64| SessionId::new(&format!("sid-{}", nth % 4)).unwrap();
-    let fid = |nth: u64| FamilyId(number(nth % 6));
+    let session_id = |nth: u64| SessionId::new(&format!("sid-{}", nth % 4)).unwrap();
+    let family_id = |nth: u64| FamilyId(number(nth % 6));
     let has_bit = |bit: u64| flags >> bit & 1 == 1;
     let lifetime = has_bit(4).then_some(DurationMs::from_secs(3_600));
     let kind = RecordKind::new("code").unwrap();
@@ -464,7 +465,7 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
 
     let operation = match event_type {
         0..3 => Operation::CreateSession(Box::new(CreateSession {
-            session: sid(id_seed),
+            session: session_id(id_seed),
             subject: subject(name),
             device: None,
             attributes: Vec::new(),
@@ -476,15 +477,15 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
         })),
         3..7 => family(|new| {
             let scope = if has_bit(0) { CapScope::Subject } else { CapScope::SubjectClient };
-            (new.family, new.subject, new.lifetime) = (fid(id_seed), subject(name), lifetime);
+            (new.family, new.subject, new.lifetime) = (family_id(id_seed), subject(name), lifetime);
             new.cap = has_bit(1).then_some(FamilyCap { max: 2, scope, policy: CapPolicy::Deny });
-            new.session = (has_bit(2) && has_bit(3)).then(|| sid(flags >> 5));
+            new.session = (has_bit(2) && has_bit(3)).then(|| session_id(flags >> 5));
         }),
         7..14 => {
             let roots = RecordRoots {
                 subject: has_bit(0).then(|| subject(name)),
-                session: has_bit(1).then(|| sid(flags >> 3)),
-                family: has_bit(2).then(|| fid(flags >> 5)),
+                session: has_bit(1).then(|| session_id(flags >> 3)),
+                family: has_bit(2).then(|| family_id(flags >> 5)),
                 ..RecordRoots::default()
             };
             record(id_seed % 8, "value", roots)
@@ -510,7 +511,7 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
             what if has_bit(0) && has_bit(1) => Operation::Suspend(Suspend { what, reason: None }),
             what => Operation::Resume(Resume { what }),
         },
-        23 => Operation::RevokeFamily(RevokeFamily { family: fid(id_seed), reason: None }),
+        23 => Operation::RevokeFamily(RevokeFamily { family: family_id(id_seed), reason: None }),
         24 => track(name),
         25 => return revoke_by_address(state, name),
         26 => return erase_all(state, name, 1_000),
@@ -552,8 +553,8 @@ proptest! {
     ) {
         let mut state = state_at(UNINDEXED_LEVEL);
         create_unrelated_families(&mut state, "acme", others);
-        for (at, event) in events.into_iter().enumerate() {
-            if at == raised {
+        for (event_index, event) in events.into_iter().enumerate() {
+            if event_index == raised {
                 state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
             }
             apply_event(&mut state, event);
@@ -563,14 +564,14 @@ proptest! {
         // Lift any suspension first, because only release 0.2.0 would erase it.
         resume(&mut state, "alice");
 
-        let mut searched = without_index(&state);
+        let mut unindexed = without_index(&state);
         let exported = counted_export(&mut state, rows_max as usize).0;
-        prop_assert_eq!(exported, counted_export(&mut searched, 1_000).0);
+        prop_assert_eq!(exported, counted_export(&mut unindexed, 1_000).0);
 
         erase_all(&mut state, "alice", rows_max);
-        erase_all(&mut searched, "alice", 1_000);
+        erase_all(&mut unindexed, "alice", 1_000);
         let differing: Vec<_> = all_rows(&without_index(&state))
-            .symmetric_difference(&all_rows(&searched))
+            .symmetric_difference(&all_rows(&unindexed))
             .map(|(key, value)| inspect::json(key, value))
             .collect();
         prop_assert_eq!(differing, Vec::<String>::new());

@@ -59,7 +59,7 @@ proptest! {
         }
 
         apply(&mut world, DurationMs(0), Operation::RaiseLevel(Level::KNOWN));
-        let others = rows(&world, false);
+        let other_rows = rows(&world, false);
         let now = world.machine.meta().clock;
 
         // An interrupted deletion stops after its first step.
@@ -72,7 +72,7 @@ proptest! {
         } else {
             let kinds = remaining_kinds(&world);
             prop_assert_eq!(kinds, ["deleted_tenant", "expiry", "expiry", "feed"]);
-            prop_assert_eq!(rows(&world, false), others);
+            prop_assert_eq!(rows(&world, false), other_rows);
         }
 
         // Jump 40 days ahead. Then advance in small steps, because the sweep waits until the new

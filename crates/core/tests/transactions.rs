@@ -33,7 +33,7 @@ struct OutcomeCounts {
 
 /// Returns two worlds with the same history: one runs a transaction, and the other runs its
 /// operations individually.
-fn worlds(history: &[Step]) -> (World, World) {
+fn identical_worlds(history: &[Step]) -> (World, World) {
     let mut transactional = World::default();
     let mut standalone = World::default();
     for step in history {
@@ -45,8 +45,8 @@ fn worlds(history: &[Step]) -> (World, World) {
 }
 
 /// Compares the effect of a transaction with the effect of its individual operations.
-fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], tally: &mut OutcomeCounts) {
-    let (mut transactional, mut standalone) = worlds(history);
+fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &mut OutcomeCounts) {
+    let (mut transactional, mut standalone) = identical_worlds(history);
     let compare = transactional.comparisons(compared);
     let parts = transactional.parts(parts);
 
@@ -57,7 +57,7 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], tally: &mu
     }
 
     let command = transactional.transaction(compare, parts.clone());
-    let before = transactional.rows_without_replies();
+    let rows_before = transactional.rows_without_replies();
     let (replies, events) = transactional.apply(vec![command.clone()]);
     let reply = &replies[0];
 
@@ -65,16 +65,16 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], tally: &mu
         Ok(Done::Transacted(done)) => {
             // The `otherwise` branch consists of the first operation.
             let branch = if done.unmet.is_none() { &parts[..] } else { &parts[..1] };
-            tally.unmet += usize::from(done.unmet.is_some());
+            counts.unmet += usize::from(done.unmet.is_some());
             match &done.ran {
                 TransactionRun::Through(part_replies) => {
-                    tally.committed += 1;
+                    counts.committed += 1;
                     assert_eq!(part_replies.len(), branch.len());
 
                     // The same operations as separate commands must have the same effects.
-                    let alone =
+                    let commands =
                         branch.iter().map(|part| standalone.standalone_with_new_id(part)).collect();
-                    let (standalone_replies, other_events) = standalone.apply(alone);
+                    let (standalone_replies, standalone_events) = standalone.apply(commands);
 
                     let kinds = |replies: &[Reply]| -> Vec<_> {
                         replies.iter().map(world::outcome_name).collect()
@@ -84,27 +84,27 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], tally: &mu
                     let event_kinds = |events: &[Event]| -> Vec<_> {
                         events.iter().map(|event| format!("{:?}", event.kind)).collect()
                     };
-                    assert_eq!(event_kinds(&events), event_kinds(&other_events));
+                    assert_eq!(event_kinds(&events), event_kinds(&standalone_events));
                     assert_eq!(transactional.observable_state(), standalone.observable_state());
                 }
                 TransactionRun::Stopped { operation, answer } => {
                     // Run only the refused operation. If it gets the same reply, its side effects
                     // must be all that the transaction has left.
                     let part = &branch[*operation as usize];
-                    let (alone, other_events) =
+                    let (standalone_replies, standalone_events) =
                         standalone.apply(vec![World::standalone_with_same_id(&command, part)]);
-                    if alone[0] == **answer {
-                        tally.aborted_as_standalone += 1;
+                    if standalone_replies[0] == **answer {
+                        counts.aborted_as_standalone += 1;
                         assert_eq!(
                             transactional.rows_without_replies(),
                             standalone.rows_without_replies()
                         );
-                        assert_eq!(events, other_events);
+                        assert_eq!(events, standalone_events);
                     } else {
-                        tally.aborted_by_own_writes += 1;
+                        counts.aborted_by_own_writes += 1;
                         assert_eq!(
                             transactional.rows_without_replies(),
-                            before,
+                            rows_before,
                             "rows must not change"
                         );
                         assert_eq!(events, []);
@@ -113,8 +113,8 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], tally: &mu
             }
         }
         Err(_) => {
-            tally.refused += 1;
-            assert_eq!(transactional.rows_without_replies(), before, "rows must not change");
+            counts.refused += 1;
+            assert_eq!(transactional.rows_without_replies(), rows_before, "rows must not change");
             assert_eq!(events, []);
         }
         Ok(other) => panic!("{other:?}"),
@@ -151,28 +151,28 @@ proptest! {
 #[test]
 fn random_transactions_cover_every_outcome() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let mut tally = OutcomeCounts::default();
+    let mut counts = OutcomeCounts::default();
     for round in 0..400 {
         let mut generate = |max| part_steps(max).new_tree(&mut runner).unwrap().current();
         let history = generate(40);
         let compared = generate(3);
         let parts = generate(5);
         let compared = if round % 3 == 0 { &compared[..] } else { &[] };
-        assert_atomic(&history, compared, &parts, &mut tally);
+        assert_atomic(&history, compared, &parts, &mut counts);
     }
 
     let OutcomeCounts { committed, aborted_as_standalone, aborted_by_own_writes, unmet, refused } =
-        tally;
+        counts;
     let all = [committed, aborted_as_standalone, aborted_by_own_writes, unmet, refused];
-    assert!(all.iter().all(|count| *count > 3), "{tally:?}");
+    assert!(all.iter().all(|count| *count > 3), "{counts:?}");
 }
 
-fn put(name: u8, value: usize) -> Part {
+fn put(name: u8, value_len: usize) -> Part {
     Part::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("code").unwrap(),
         key: KeyDigest([name; 16]),
         when: PutWhen::Always,
-        value: Bytes::from(vec![name; value]),
+        value: Bytes::from(vec![name; value_len]),
         lifetime: Some(DurationMs::from_secs(600)),
         index: Vec::new(),
         roots: RecordRoots::default(),
@@ -249,14 +249,14 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
 
     // Consumes three records in one transaction, and then the third one again. Returns both
     // outcomes. The argument is the size of the third record.
-    let run = |last: usize| {
+    let run = |last_len: usize| {
         let mut world = World::default();
         if let Some(level) = level {
             let operation = Operation::RaiseLevel(level);
             world.apply(vec![Arc::new(Command { tenant: None, request: None, operation })]);
         }
 
-        for (name, len) in [(1, third), (2, third), (3, last)] {
+        for (name, len) in [(1, third), (2, third), (3, last_len)] {
             transact(&mut world, Vec::new(), vec![put(name, len)]);
         }
         let consumed = transact(&mut world, Vec::new(), vec![consume(1), consume(2), consume(3)]);
@@ -264,7 +264,7 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
         (consumed.outcome, repeated.outcome)
     };
 
-    let len = |outcome: &Result<Done, Refusal>| match outcome {
+    let encoded_len = |outcome: &Result<Done, Refusal>| match outcome {
         Ok(Done::Transacted(done)) => match &done.ran {
             TransactionRun::Through(part_replies) => codec::encode(part_replies).len(),
             TransactionRun::Stopped { .. } => panic!("the transaction was aborted"),
@@ -273,15 +273,15 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
     };
 
     // Measure a smaller reply, to compute the record size that reaches the limit exactly.
-    let below = third - 4 * 1024;
-    let fits = below + (max - len(&run(below).0));
-    let (consumed, repeated) = run(fits);
-    assert_eq!(len(&consumed), max);
+    let trial_len = third - 4 * 1024;
+    let exact_len = trial_len + (max - encoded_len(&run(trial_len).0));
+    let (consumed, repeated) = run(exact_len);
+    assert_eq!(encoded_len(&consumed), max);
     let Ok(Done::Transacted(done)) = repeated else { panic!("{repeated:?}") };
     assert!(matches!(done.ran, TransactionRun::Stopped { .. }));
 
     // One byte more is refused, so the third record can still be consumed afterwards.
-    let (refused, repeated) = run(fits + 1);
+    let (refused, repeated) = run(exact_len + 1);
     let limit = "TRANSACTION_REPLY_BYTES_MAX";
     assert!(matches!(refused, Err(Refusal::LimitReached { limit: name, .. }) if &*name == limit));
     let Ok(Done::Transacted(done)) = repeated else { panic!("{repeated:?}") };

@@ -100,9 +100,9 @@ fn check_coverage(names: &[&str]) {
         refusals.iter().filter(|name| *name != "Code").map(|name| story::shown::api_code(name));
     let codes = variants(include_str!("../../types/src/reply/record.rs"), "CodeRefusal");
     let codes = codes.iter().map(|name| story::shown::api_code(&format!("Code{name}")));
-    let all: BTreeSet<_> =
+    let expected_replies: BTreeSet<_> =
         variants(source, "Done").into_iter().chain(refusals).chain(codes).collect();
-    let missing: Vec<_> = all.difference(&replies).filter(is_api_call).collect();
+    let missing: Vec<_> = expected_replies.difference(&replies).filter(is_api_call).collect();
     assert!(missing.is_empty(), "no transcript shows {missing:?}");
 }
 

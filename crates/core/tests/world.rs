@@ -210,16 +210,16 @@ impl World {
     fn choose_action(&mut self, step: &Step) -> Action {
         let family = self.family_id(step);
         let view = read::family(&self.tables, self.now, &tenant_id(step.tenant), family);
-        let alive = view.is_ok_and(|view| view.dead.is_none());
+        let is_active = view.is_ok_and(|view| view.dead.is_none());
 
         match step.action {
-            Action::Create if !alive && step.name_bits & 1 == 0 => {
+            Action::Create if !is_active && step.name_bits & 1 == 0 => {
                 let incarnation = self.incarnations.entry((step.tenant, step.family)).or_default();
                 *incarnation = incarnation.wrapping_add(1);
                 Action::Create
             }
             Action::Rotate if !self.families.contains_key(&(step.tenant, family)) => Action::Create,
-            Action::Create if alive && step.name_bits & 1 == 0 => Action::Rotate,
+            Action::Create if is_active && step.name_bits & 1 == 0 => Action::Rotate,
             action => action,
         }
     }
@@ -229,8 +229,8 @@ impl World {
     fn choose_session(&self, step: &Step) -> Option<SessionId> {
         let session = sessions::session_id(step);
         let view = read::session(&self.tables, self.now, &tenant_id(step.tenant), &session);
-        let alive = view.is_ok_and(|view| view.dead.is_none());
-        (alive || step.selector % 16 == 15).then_some(session)
+        let is_active = view.is_ok_and(|view| view.dead.is_none());
+        (is_active || step.selector % 16 == 15).then_some(session)
     }
 
     /// Chooses the token that the step presents: current, spent, adopted, unissued or forged.
@@ -273,7 +273,7 @@ impl World {
     fn operation(&mut self, step: &Step) -> Operation {
         let action = match self.choose_action(step) {
             // Some steps revoke an access token instead of the family.
-            Action::Revoke if step.selector & 1 == 1 => Action::Deny,
+            Action::Revoke if step.selector & 1 == 1 => Action::RevokeAccessToken,
             action => action,
         };
 
@@ -286,12 +286,12 @@ impl World {
         let ip = (step.name_bits & 16 != 0).then(|| Arc::from("10.0.0.1"));
 
         // Derive a unique digest for a new token from the request counter.
-        let mut fresh = [0; 16];
-        fresh[..8].copy_from_slice(&(self.request_count + 1).to_be_bytes());
-        let digest = SecretDigest(fresh);
+        let mut digest_bytes = [0; 16];
+        digest_bytes[..8].copy_from_slice(&(self.request_count + 1).to_be_bytes());
+        let digest = SecretDigest(digest_bytes);
 
         match action {
-            Action::Tenant | Action::Settings => {
+            Action::CreateTenant | Action::SetTenant => {
                 let key = KeyMaterial([step.name_bits; 32]);
                 let changes = SettingsChange {
                     rotations_per_s: Some(u32::from(step.selector & 1)),
@@ -301,19 +301,20 @@ impl World {
                 };
 
                 let settings = changes.over(&settings());
-                let known = read::tenant(&self.tables, &tenant_id(step.tenant)).unwrap().unwrap();
-                let version = (step.selector & 4 == 0).then_some(known.version);
+                let tenant_view =
+                    read::tenant(&self.tables, &tenant_id(step.tenant)).unwrap().unwrap();
+                let version = (step.selector & 4 == 0).then_some(tenant_view.version);
                 match step.action {
-                    Action::Tenant => {
+                    Action::CreateTenant => {
                         Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false })
                     }
                     _ => Operation::SetTenant(SetTenant { changes, version }),
                 }
             }
-            Action::Key => Operation::RotateTenantKey(RotateTenantKey {
+            Action::RotateTenantKey => Operation::RotateTenantKey(RotateTenantKey {
                 key: KeyMaterial([step.name_bits; 32]),
             }),
-            Action::Compromise => Operation::MarkKeyCompromised(MarkKeyCompromised {
+            Action::MarkKeyCompromised => Operation::MarkKeyCompromised(MarkKeyCompromised {
                 kid: Kid(1 + u16::from(step.name_bits & 1)),
             }),
             Action::Create => Operation::CreateFamily(Box::new(CreateFamily {
@@ -339,7 +340,7 @@ impl World {
             Action::Rotate => Operation::Rotate(Box::new(Rotate {
                 token: self.token(step),
                 successor: digest,
-                seal: Bytes::from(fresh.to_vec()),
+                seal: Bytes::from(digest_bytes.to_vec()),
                 losers: match self.token(step) {
                     Presented::Opaque(_) if step.delay_ms % 2 == 1 && self.all_opaque.is_none() => {
                         Losers::Adopt
@@ -362,13 +363,13 @@ impl World {
             Action::RevokeToken => {
                 Operation::RevokeToken(RevokeToken { token: self.token(step), client })
             }
-            Action::Deny => Operation::RevokeAccessToken(RevokeAccessToken {
+            Action::RevokeAccessToken => Operation::RevokeAccessToken(RevokeAccessToken {
                 jti: Jti::new(&name_from_bit("jti", step.name_bits, 3)).unwrap(),
                 client,
                 expires_at: (step.selector & 1 == 0)
                     .then(|| self.now.plus(DurationMs::from_secs(u64::from(step.selector) * 400))),
             }),
-            Action::Cut => Operation::RevokeWhere(Box::new(RevokeWhere {
+            Action::RevokeWhere => Operation::RevokeWhere(Box::new(RevokeWhere {
                 matching: Criteria {
                     subject: (step.selector & 1 == 0).then_some(subject),
                     client: (step.selector & 2 != 0).then_some(client),
@@ -398,8 +399,8 @@ impl World {
         // Compute when the cached reply expires. The time counts from the first use of the request
         // id, which may have been an earlier step.
         let cache_ttl = DurationMs(2 * limits::REQUEST_TTL.0);
-        let name = command.request.as_ref().unwrap().id;
-        let first_used = self.request_first_used.entry(name.0).or_insert(self.now);
+        let request_id = command.request.as_ref().unwrap().id;
+        let first_used = self.request_first_used.entry(request_id.0).or_insert(self.now);
         if self.now >= first_used.plus(cache_ttl) {
             *first_used = self.now;
         }
@@ -409,7 +410,7 @@ impl World {
 
         // While the reply is cached, a retry must neither change rows nor count as token reuse.
         if let Some(retry_delay) = step.retry_after_ms {
-            let before = self.tables.clone();
+            let tables_before = self.tables.clone();
             self.advance_clock(retry_delay);
             let mut command = Command::clone(&command);
             command.request.as_mut().unwrap().age.0 += retry_delay;
@@ -419,7 +420,7 @@ impl World {
 
             let is_cached = self.now < cache_expiry;
             if (retry_delay == 0 || replies[0].outcome.is_ok()) && !retry_may_write && is_cached {
-                assert_eq!(self.tables, before, "a retry changes nothing: {step:?}");
+                assert_eq!(self.tables, tables_before, "a retry changes nothing: {step:?}");
                 assert!(
                     !matches!(retry_reply.outcome, Err(Refusal::Reused(ref reuse)) if reuse.revoked)
                 );
@@ -456,8 +457,8 @@ impl World {
         }
 
         let read_path_result = self.try_read_path(command);
-        let before = self.tables.clone();
-        let events = self.output.events.len();
+        let tables_before = self.tables.clone();
+        let event_count = self.output.events.len();
         self.apply_entry(vec![Arc::clone(command)]);
         let reply = self.output.replies.last().unwrap().clone();
 
@@ -465,12 +466,13 @@ impl World {
         match read_path_result {
             Some(RotationRead::Settled(settled)) => {
                 assert_eq!(settled.outcome, reply.outcome, "the read path disagrees with the log");
-                assert_eq!(self.tables, before);
-                assert_eq!(self.output.events.len(), events);
+                assert_eq!(self.tables, tables_before);
+                assert_eq!(self.output.events.len(), event_count);
             }
             Some(RotationRead::NeedsEntry | RotationRead::Reuse) => {
-                let silent = self.tables == before && self.output.events.len() == events;
-                assert!(!silent, "the requested entry had no effect: {reply:?}");
+                let had_no_effect =
+                    self.tables == tables_before && self.output.events.len() == event_count;
+                assert!(!had_no_effect, "the requested entry had no effect: {reply:?}");
             }
             None => {}
         }
@@ -486,60 +488,67 @@ impl World {
         let tenant = command.tenant.as_ref().unwrap();
         let name = command.request.as_ref().unwrap();
         let meta = self.machine.meta();
-        let known = DecodedTenants::default().get(&self.tables, tenant).unwrap();
+        let decoded_tenant = DecodedTenants::default().get(&self.tables, tenant).unwrap();
         Some(
-            read::try_rotation(&self.tables, meta, self.now, known.as_ref(), name, operation)
-                .unwrap(),
+            read::try_rotation(
+                &self.tables,
+                meta,
+                self.now,
+                decoded_tenant.as_ref(),
+                name,
+                operation,
+            )
+            .unwrap(),
         )
     }
 
     fn apply_entry(&mut self, commands: Vec<Arc<Command>>) {
         let index = self.log.last().map_or(1, |(index, _)| index + 1);
         let lease_advance = std::mem::take(&mut self.pending_lease_time);
-        let replies = self.output.replies.len();
-        let notices = self.output.notices.len();
+        let first_reply = self.output.replies.len();
+        let first_notice = self.output.notices.len();
 
         let entry = Entry { stamp: self.now, lease_advance, commands };
         self.log.push((index, codec::encode_entry(&entry)));
         self.machine.apply(&mut self.tables, LogIndex(index), &entry, &mut self.output).unwrap();
 
         assert_eq!(self.machine.meta().rows, digest(&self.tables), "digest mismatch");
-        let output = (&self.output.replies[replies..], &self.output.notices[notices..]);
+        let output = (&self.output.replies[first_reply..], &self.output.notices[first_notice..]);
         let meta = self.machine.meta();
         self.locks.check_entry(&entry, output, meta);
     }
 
     /// Reads every family of the model.
     pub fn family_views(&self) -> Vec<Result<FamilyView, Refusal>> {
-        let known = self.families.keys();
+        let family_keys = self.families.keys();
         let view = |(tenant, family): &(u8, FamilyId)| {
             read::family(&self.tables, self.now, &tenant_id(*tenant), *family)
                 .map_err(unwrap_refusal)
         };
-        known.map(view).collect()
+        family_keys.map(view).collect()
     }
 
     /// Returns one command of each type, with `generation` as the value of its numeric fields.
     pub fn all_commands(&mut self, generation: u64) -> Vec<Arc<Command>> {
-        let all = [
-            Action::Tenant,
-            Action::Settings,
-            Action::Key,
-            Action::Compromise,
+        let actions = [
+            Action::CreateTenant,
+            Action::SetTenant,
+            Action::RotateTenantKey,
+            Action::MarkKeyCompromised,
             Action::Create,
             Action::Rotate,
             Action::Touch,
             Action::Update,
             Action::Revoke,
             Action::RevokeToken,
-            Action::Cut,
+            Action::RevokeWhere,
             Action::Acquire,
             Action::Renew,
             Action::Release,
             Action::Publish,
             Action::Withdraw,
             Action::ExpireLeases,
-            Action::Deny,
+            Action::RevokeAccessToken,
             Action::Session(SessionAction::Create),
             Action::Session(SessionAction::Touch),
             Action::Session(SessionAction::End),
@@ -550,7 +559,7 @@ impl World {
         ];
 
         let mut commands = Vec::new();
-        for action in all {
+        for action in actions {
             let step = Step { action, selector: generation as u8, ..Step::baseline() };
             let mut operation = self.operation(&step);
             match &mut operation {

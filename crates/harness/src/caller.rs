@@ -35,7 +35,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Call<S> {
             let head = head.to_ascii_lowercase();
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
             let length = length.and_then(|length| length.parse::<usize>().ok());
-            let length = length.ok_or_else(|| io::Error::other("missing or invalid Content-Length"))?;
+            let length =
+                length.ok_or_else(|| io::Error::other("missing or invalid Content-Length"))?;
 
             if body.len() >= length {
                 let body = body.to_owned();

@@ -160,7 +160,8 @@ impl NodeResources {
     fn new(plan: &Plan, dir: &Path) -> Self {
         let mut resources = Self { network: None, disks: Vec::new(), skipped: BTreeMap::new() };
         let mut skip_reasons = BTreeMap::new();
-        let needed = |needs| plan.faults.iter().any(|fault| fault.requirement() == needs);
+        let is_required =
+            |requirement| plan.faults.iter().any(|fault| fault.requirement() == requirement);
 
         if plan.from.is_none() {
             skip_reasons
@@ -168,12 +169,13 @@ impl NodeResources {
         }
 
         if !plan.isolated {
-            let root = "needs root, Linux namespaces, and the tools unshare and ip";
+            let reason = "needs root, Linux namespaces, and the tools unshare and ip";
             skip_reasons.extend(
-                [Requirement::Network, Requirement::Disks].map(|needs| (needs, root.to_owned())),
+                [Requirement::Network, Requirement::Disks]
+                    .map(|requirement| (requirement, reason.to_owned())),
             );
         } else {
-            if needed(Requirement::Network) {
+            if is_required(Requirement::Network) {
                 match Network::new(dir, plan.nodes) {
                     Ok(network) => resources.network = Some(network),
                     Err(error) => {
@@ -181,7 +183,7 @@ impl NodeResources {
                     }
                 }
             }
-            if needed(Requirement::Disks) {
+            if is_required(Requirement::Disks) {
                 match (1..=plan.nodes).map(|node| Disk::new(dir, node)).collect() {
                     Ok(disks) => resources.disks = disks,
                     Err(error) => {
@@ -279,14 +281,14 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         timeline: Mutex::default(),
     };
 
-    let drill = workload::Plan {
+    let drill_plan = workload::Plan {
         seed: plan.seed,
         users: 200,
         families: plan.callers * 30,
         callers: plan.callers,
         ..workload::Plan::default()
     };
-    let log_progress = |moment| match moment {
+    let log_progress = |progress| match progress {
         DrillProgress::Ready { families, .. } => {
             log(&format!("callers begin with {families} logins"))
         }
@@ -299,12 +301,13 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     let run_faults = async |cluster: &mut Cluster| {
         run.run_workloads_with_faults(cluster, &log).await.map(|()| 0)
     };
-    let drill =
-        Drill::run_while(drill, &mut cluster, run.recorder.clone(), log_progress, run_faults).await;
+    let drill_result =
+        Drill::run_while(drill_plan, &mut cluster, run.recorder.clone(), log_progress, run_faults)
+            .await;
 
     let mut report = run.report.into_inner();
     report.operations += run.recorder.totals().calls;
-    let failure = match drill {
+    let failure = match drill_result {
         Ok(drill) => {
             report.violations.extend(drill.verdict.violations.iter().map(ToString::to_string));
             None
@@ -374,7 +377,7 @@ impl Run<'_> {
     ) -> Result<()> {
         let tenant = TENANTS[0].name;
         // Use one client pinned to each node, and one client that chooses its node.
-        let mut clients = cluster.pinned()?;
+        let mut clients = cluster.pinned_clients()?;
         clients.extend(cluster.callers().await?.pop());
         let tenants: Vec<Tenant> =
             clients.iter().map(|client| client.tenant(tenant)).collect::<Result<_, _>>()?;
@@ -388,13 +391,13 @@ impl Run<'_> {
             .chain(extra_kinds)
             .map(|kind| self.run_workload(kind, &clients, &tenants, &nodes));
 
-        let faults = async {
+        let fault_injection = async {
             let result = self.inject_faults(cluster, log).await;
             self.is_finished.store(true, Relaxed);
             result
         };
 
-        match select(pin!(faults), pin!(join_all(workloads))).await {
+        match select(pin!(fault_injection), pin!(join_all(workloads))).await {
             Either::Left((Ok(()), workloads)) => drop(workloads.await),
             // Don't await the workloads, which may be waiting for nodes that never recover.
             Either::Left((Err(error), _)) => return Err(error),
@@ -421,7 +424,7 @@ impl Run<'_> {
             }
 
             let object = self.next_object.fetch_add(1, Relaxed);
-            let result = timeout(OBJECT_TIMEOUT, async {
+            let workload = timeout(OBJECT_TIMEOUT, async {
                 match kind {
                     REDIS_APPS_KIND => {
                         redis_apps::run(nodes, tenant, object, &AtomicUsize::new(0)).await
@@ -437,7 +440,7 @@ impl Run<'_> {
                 }
             });
 
-            let result = result.await.unwrap_or_else(|_| {
+            let result = workload.await.unwrap_or_else(|_| {
                 Err(anyhow::anyhow!("object {object}: timed out after {OBJECT_TIMEOUT:?}"))
             });
 
@@ -474,11 +477,11 @@ impl Run<'_> {
         kinds.retain(|fault| *fault != Fault::Upgrade);
 
         let mut round = Vec::new();
-        let mut last = None;
-        let end = Instant::now() + self.plan.duration;
+        let mut previous_fault = None;
+        let deadline = Instant::now() + self.plan.duration;
         injector.run_without_faults(cluster).await?;
         let has_occurred = |fault: &Fault| self.report.lock().faults.contains_key(fault);
-        while Instant::now() < end
+        while Instant::now() < deadline
             || !injector.outdated_nodes.is_empty()
             || !kinds.iter().all(has_occurred)
         {
@@ -489,7 +492,9 @@ impl Run<'_> {
 
             // Every second fault is an upgrade, until all nodes are upgraded.
             let fault = match round.pop() {
-                _ if last != Some(Fault::Upgrade) && !injector.outdated_nodes.is_empty() => {
+                _ if previous_fault != Some(Fault::Upgrade)
+                    && !injector.outdated_nodes.is_empty() =>
+                {
                     Fault::Upgrade
                 }
                 // Older releases don't pause the grace during an outage, so they would fail this
@@ -501,9 +506,9 @@ impl Run<'_> {
                     continue;
                 }
             };
-            last = Some(fault);
+            previous_fault = Some(fault);
 
-            let healed = async {
+            let inject_and_heal = async {
                 self.timeline.lock().push(format!("{}  {fault} begins", Tick::now()));
                 let injected = injector.inject(fault, cluster).await?;
 
@@ -511,9 +516,10 @@ impl Run<'_> {
                     injected.nodes.iter().map(|node| cluster.name(*node)).collect();
                 let now = Tick::now();
                 let names = names.join(", ");
-                self.timeline
-                    .lock()
-                    .push(format!("{now}  {fault} has ended: {names}: {}", injected.proof));
+                self.timeline.lock().push(format!(
+                    "{now}  {fault} has ended: {names}: {}",
+                    injected.observed_effect
+                ));
 
                 if injector.outdated_nodes.is_empty() && !self.is_upgraded.load(Relaxed) {
                     wait_for_level(cluster).await?;
@@ -523,8 +529,8 @@ impl Run<'_> {
             };
 
             // A failing system tool is an error of the harness. Any other error is a violation.
-            let (injected, gap) = match healed.await {
-                Ok(healed) => healed,
+            let (injected, gap) = match inject_and_heal.await {
+                Ok(outcome) => outcome,
                 Err(error) if error.is::<ToolError>() => return Err(error),
                 Err(error) => {
                     let violation = format!("at {}: {fault}: {error:#}", Tick::now());
@@ -533,15 +539,16 @@ impl Run<'_> {
                 }
             };
 
-            let on_all = injected.nodes.len() == cluster.len();
+            let affects_all_nodes = injected.nodes.len() == cluster.len();
             let names: Vec<&str> = injected.nodes.iter().map(|node| cluster.name(*node)).collect();
-            let affected = if on_all { "all nodes".to_owned() } else { names.join(", ") };
-            log(&format!("{fault}: {affected}: {}", injected.proof));
+            let affected =
+                if affects_all_nodes { "all nodes".to_owned() } else { names.join(", ") };
+            log(&format!("{fault}: {affected}: {}", injected.observed_effect));
 
             let mut report = self.report.lock();
             let count = report.faults.entry(fault).or_default();
             count.times += injected.times;
-            count.on_all_nodes += u64::from(on_all);
+            count.on_all_nodes += u64::from(affects_all_nodes);
             if report.longest_gap.is_none_or(|(longest, _)| longest < gap) {
                 report.longest_gap = Some((gap, fault));
             }
@@ -554,9 +561,10 @@ impl Run<'_> {
 /// login. Returns the number of calls.
 async fn end_and_check_login(clients: &[Client], object: u64) -> Result<usize> {
     let mut rng = StdRng::seed_from_u64(object);
-    let way = LogoutMethod::ALL[object as usize % LogoutMethod::ALL.len()];
+    let logout_method = LogoutMethod::ALL[object as usize % LogoutMethod::ALL.len()];
     let logout_clients: Vec<Client> = clients.choose_multiple(&mut rng, 2).cloned().collect();
-    let login = CheckedLogin::new(&logout_clients[0], TENANTS[0].name, object, way).await?;
+    let login =
+        CheckedLogin::new(&logout_clients[0], TENANTS[0].name, object, logout_method).await?;
     sleep(Duration::from_millis(rng.random_range(100..1_000))).await;
     login.end_and_check(&logout_clients, clients, LOGIN_CHECK_TIMEOUT).await
 }

@@ -108,7 +108,7 @@ impl CheckReport {
 
     /// Returns the number of violations of one rule.
     pub fn count(&self, rule: Rule) -> usize {
-        self.violations.iter().filter(|v| v.rule == rule).count()
+        self.violations.iter().filter(|violation| violation.rule == rule).count()
     }
 
     /// Adds a violation that is not tied to a family.
@@ -153,7 +153,7 @@ struct IndexedHistory<'a> {
     by_family: BTreeMap<&'a FamilyKey, Vec<&'a Revocation>>,
     /// The revocations by criteria that name no subject, which may match any family of their
     /// tenant.
-    general: Vec<&'a Revocation>,
+    without_subject: Vec<&'a Revocation>,
     /// For each family that was created from an authorization code, the history of that code.
     codes: HashMap<&'a FamilyKey, &'a CodeHistory>,
 }
@@ -179,7 +179,7 @@ impl<'a> IndexedHistory<'a> {
             nodes,
             by_subject: HashMap::new(),
             by_family: BTreeMap::new(),
-            general: Vec::new(),
+            without_subject: Vec::new(),
             codes: HashMap::new(),
         };
 
@@ -195,7 +195,7 @@ impl<'a> IndexedHistory<'a> {
                 Target::Where { tenant, subject: Some(subject), .. } => {
                     indexed.by_subject.entry((tenant, subject)).or_default().push(revocation);
                 }
-                Target::Where { .. } => indexed.general.push(revocation),
+                Target::Where { .. } => indexed.without_subject.push(revocation),
             }
         }
         indexed
@@ -207,18 +207,21 @@ impl<'a> IndexedHistory<'a> {
         self.history.families.iter().filter_map(|(key, family)| {
             let creation = family.creation.as_ref()?;
 
-            let subject = self.by_subject.get(&(&key.tenant, &creation.roots.subject));
-            let revocations = subject
+            let subject_revocations = self.by_subject.get(&(&key.tenant, &creation.roots.subject));
+            let revocations = subject_revocations
                 .into_iter()
                 .chain(self.by_family.get(key))
                 .flatten()
-                .chain(&self.general)
+                .chain(&self.without_subject)
                 .copied()
-                .filter(|r| r.target.covers(key, &creation.roots))
+                .filter(|revocation| revocation.target.covers(key, &creation.roots))
                 .collect();
 
-            let node_states =
-                self.nodes.iter().map(|n| (n.node.as_str(), n.families.get(key))).collect();
+            let node_states = self
+                .nodes
+                .iter()
+                .map(|node| (node.node.as_str(), node.families.get(key)))
+                .collect();
             let code = self.codes.get(key).copied();
             Some(FamilyTrace { key, creation, family, code, revocations, node_states })
         })
@@ -229,16 +232,15 @@ impl FamilyTrace<'_> {
     /// Returns the acknowledged revocations after the family's creation, which must be in effect.
     fn effective_revocations(&self) -> impl Iterator<Item = &Revocation> {
         let created = self.creation.position;
-        self.revocations
-            .iter()
-            .copied()
-            .filter(move |r| r.acknowledged.is_some_and(|position| position > created))
+        self.revocations.iter().copied().filter(move |revocation| {
+            revocation.acknowledged.is_some_and(|position| position > created)
+        })
     }
 
     /// Builds a violation that lists the family's most recent rotations.
     fn violation(&self, rule: Rule, detail: String) -> Violation {
-        let last = self.family.rotations.iter().map(|rotation| rotation.presented).max();
-        self.violation_at(last.unwrap_or(Generation(0)), rule, detail)
+        let last_presented = self.family.rotations.iter().map(|rotation| rotation.presented).max();
+        self.violation_at(last_presented.unwrap_or(Generation(0)), rule, detail)
     }
 
     /// Builds a violation that lists the rotations up to `generation`, and every operation that may

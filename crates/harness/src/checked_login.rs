@@ -95,9 +95,9 @@ impl CheckedLogin {
 
         // Redeem the code and spend the first token, so that presenting either of them again can
         // revoke the family.
-        let new = NewFamily::new(name, name).session(name).grace(Duration::ZERO);
+        let new_family = NewFamily::new(name, name).session(name).grace(Duration::ZERO);
         let code = Consumption::new("code", digest(name));
-        let issued = store.create_family(new.code(code), CALL_TIMEOUT).await?;
+        let issued = store.create_family(new_family.code(code), CALL_TIMEOUT).await?;
         store.rotate(&issued.token, RotateContext::new(name), CALL_TIMEOUT).await?;
 
         // The web session is bound to the family, and is revoked with it.
@@ -116,11 +116,11 @@ impl CheckedLogin {
     /// login succeeded.
     pub async fn end_and_check(
         &self,
-        enders: &[Client],
+        logout_clients: &[Client],
         nodes: &[Client],
         timeout: Duration,
     ) -> Result<usize> {
-        select_ok(enders.iter().map(|ender| self.end(ender).boxed_local())).await?;
+        select_ok(logout_clients.iter().map(|client| self.end(client).boxed_local())).await?;
 
         let nodes = nodes.iter().map(|node| node.tenant(self.tenant));
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
@@ -128,13 +128,13 @@ impl CheckedLogin {
 
         let Self { name, method, .. } = self;
         for (node, responses) in (1..).zip(&responses) {
-            for ((credential, is_spared), response) in
+            for ((credential, must_stay_active), response) in
                 CREDENTIALS.iter().zip(method.surviving_credentials()).zip(responses)
             {
-                let state = if is_spared { "has ended" } else { "is active" };
+                let unexpected_state = if must_stay_active { "has ended" } else { "is active" };
                 ensure!(
-                    *response != Some(!is_spared),
-                    "after {method:?}, the {credential} of {name} {state} at node {node}"
+                    *response != Some(!must_stay_active),
+                    "after {method:?}, the {credential} of {name} {unexpected_state} at node {node}"
                 );
             }
         }

@@ -174,22 +174,22 @@ impl Cluster {
         // Allocate all addresses first, because each node is started with the list of all peers.
         let mut addresses = Vec::new();
         for node in 0..spec.nodes {
-            let given = spec.first_client_address.filter(|_| node == 0);
+            let configured_address = spec.first_client_address.filter(|_| node == 0);
             addresses.push((
-                given.map_or_else(|| allocate_address(&spec, node), Ok)?,
+                configured_address.map_or_else(|| allocate_address(&spec, node), Ok)?,
                 allocate_address(&spec, node)?,
             ));
         }
 
         let peers: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
-        let expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
+        let bootstrap_expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
         let pki = if spec.tls { Some(Pki::new(&dir)?) } else { None };
         let relays = spec.round_trips.clone().map(Relays::new);
         let mut cluster =
             Self { spec, nodes: Vec::new(), dir, temporary, pki, configure_client: None, relays };
 
         for (client, peer) in addresses {
-            cluster.start_node(client, peer, expect, &peers)?;
+            cluster.start_node(client, peer, bootstrap_expect, &peers)?;
         }
         Ok(cluster)
     }
@@ -199,11 +199,11 @@ impl Cluster {
     pub fn grow(&mut self) -> Result<usize> {
         let peers: Vec<String> =
             self.nodes.iter().map(|node| node.peer_address.to_string()).collect();
-        let new = self.nodes.len();
+        let index = self.nodes.len();
         // With a `bootstrap_expect` of 0, the node doesn't try to form a cluster.
         self.start_node(
-            allocate_address(&self.spec, new)?,
-            allocate_address(&self.spec, new)?,
+            allocate_address(&self.spec, index)?,
+            allocate_address(&self.spec, index)?,
             0,
             &peers,
         )?;
@@ -213,7 +213,11 @@ impl Cluster {
     /// Partitions `node` from its peers by holding back their messages. Clients can still reach the
     /// node. `None` heals the partition.
     pub fn cut_off(&self, node: Option<usize>) -> Result<()> {
-        self.relays.as_ref().context("a partition needs simulated round trips")?.cut_off.send_replace(node);
+        self.relays
+            .as_ref()
+            .context("a partition needs simulated round trips")?
+            .cut_off
+            .send_replace(node);
         Ok(())
     }
 
@@ -221,7 +225,7 @@ impl Cluster {
         &mut self,
         client_address: SocketAddr,
         peer_address: SocketAddr,
-        expect: usize,
+        bootstrap_expect: usize,
         peers: &[String],
     ) -> Result<()> {
         let name = format!("node-{}", self.nodes.len() + 1);
@@ -232,12 +236,19 @@ impl Cluster {
         let data_dir = host.data_dir.unwrap_or_else(|| node_dir.join("data"));
 
         // With relays, the relay owns the peer address, so the node listens on another port.
-        let listen = match self.relays {
+        let peer_listen_address = match self.relays {
             Some(_) => allocate_address(&self.spec, self.nodes.len())?,
             None => peer_address,
         };
 
-        let mut args = server_args(&self.spec, expect, &node_dir, client_address, listen, peers);
+        let mut args = server_args(
+            &self.spec,
+            bootstrap_expect,
+            &node_dir,
+            client_address,
+            peer_listen_address,
+            peers,
+        );
         if self.relays.is_some() {
             args.extend([
                 "--timing=regions".into(),
@@ -258,7 +269,12 @@ impl Cluster {
         let network = host.network.clone();
         let process = Process::start(ProcessSpec { binary, args, log, network })?;
         if let Some(relays) = &mut self.relays {
-            relays.add(peer_address, listen, host.network.as_deref(), process.latest_pid())?;
+            relays.add(
+                peer_address,
+                peer_listen_address,
+                host.network.as_deref(),
+                process.latest_pid(),
+            )?;
         }
 
         let client = None;
@@ -321,7 +337,7 @@ impl Cluster {
     }
 
     /// Returns one client per node. Each client calls only its own node, and never fails over.
-    pub fn pinned(&self) -> Result<Vec<Client>> {
+    pub fn pinned_clients(&self) -> Result<Vec<Client>> {
         (0..self.len()).map(|node| self.client(node).cloned()).collect()
     }
 
@@ -518,7 +534,7 @@ impl Cluster {
         let deadline = Instant::now() + JOIN_TIMEOUT;
 
         loop {
-            let removed = client.admin().remove_member(id, JOIN_TIMEOUT).await;
+            let removal_result = client.admin().remove_member(id, JOIN_TIMEOUT).await;
             // The removal may have succeeded even if its response was lost, so check the member
             // list.
             let status = client.admin().status(JOIN_TIMEOUT).await?;
@@ -527,7 +543,7 @@ impl Cluster {
             }
 
             if Instant::now() > deadline {
-                removed?;
+                removal_result?;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -570,8 +586,8 @@ impl Cluster {
     /// leader reports it. `None` while there is no leader.
     pub async fn clock_skew_ms(&self, node: usize) -> Option<i64> {
         let id = self.status(node).await.ok()?.node_id;
-        for queried in 0..self.nodes.len() {
-            let Ok(status) = self.status(queried).await else { continue };
+        for candidate in 0..self.nodes.len() {
+            let Ok(status) = self.status(candidate).await else { continue };
             if status.leader_id == Some(status.node_id) {
                 let member = status.members.iter().find(|member| member.node_id == id);
                 return member.and_then(|member| member.clock_skew_ms);
@@ -622,7 +638,7 @@ fn clock_file(node_dir: &Path) -> PathBuf {
 
 fn server_args(
     spec: &ClusterSpec,
-    expect: usize,
+    bootstrap_expect: usize,
     node_dir: &Path,
     client_address: SocketAddr,
     peer_address: SocketAddr,
@@ -631,7 +647,7 @@ fn server_args(
     let mut args = vec![OsString::from("server")];
     args.extend(["--client-listen".into(), client_address.to_string().into()]);
     args.extend(["--peer-listen".into(), peer_address.to_string().into()]);
-    args.extend(["--bootstrap-expect".into(), expect.to_string().into()]);
+    args.extend(["--bootstrap-expect".into(), bootstrap_expect.to_string().into()]);
     args.extend(["--join".into(), peers.join(",").into()]);
     if spec.adjustable_clocks {
         args.extend(["--chaos-clock-offset-file".into(), clock_file(node_dir).into()]);

@@ -49,13 +49,13 @@ impl FromStr for RoundTrips {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let pair = |ms: &str| match ms.trim().parse() {
+        let parse_round_trip = |ms: &str| match ms.trim().parse() {
             Ok(ms @ 0..=ROUND_TRIP_MAX_MS) => Ok(Duration::from_millis(ms)),
             _ => {
                 Err(format!("{ms:?} is not a number of milliseconds from 0 to {ROUND_TRIP_MAX_MS}"))
             }
         };
-        let pairs = text.split(',').map(pair).collect::<Result<Vec<_>, _>>()?;
+        let pairs = text.split(',').map(parse_round_trip).collect::<Result<Vec<_>, _>>()?;
 
         // There are n * (n - 1) / 2 pairs of n regions, so the list's length determines n.
         let regions = (2..=5).find(|regions| regions * (regions - 1) / 2 == pairs.len());
@@ -184,11 +184,13 @@ impl Relay {
         let ports = (caller.peer_addr()?.port(), caller.local_addr()?.port());
         let pids: Vec<u32> =
             self.pids.lock().iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
-        let find =
+        let find_source_node =
             move || pids.into_iter().position(|pid| has_connection(pid, ports) == Some(true));
         // If no node owns the connection, it has already been closed.
-        let Some(from) = tokio::task::spawn_blocking(find).await? else { return Ok(()) };
-        let round_trip = self.round_trips.between(from, self.node);
+        let Some(source_node) = tokio::task::spawn_blocking(find_source_node).await? else {
+            return Ok(());
+        };
+        let round_trip = self.round_trips.between(source_node, self.node);
 
         // Simulate the TCP handshake.
         sleep(round_trip).await;
@@ -198,7 +200,7 @@ impl Relay {
         let (requests, to_caller) = caller.into_split();
         let (responses, to_node) = node.into_split();
         let delay = (round_trip / 2).saturating_sub(MEAN_TIMER_DELAY);
-        let link = Link { delay, ends: [from, self.node], cut_off: self.cut_off };
+        let link = Link { delay, ends: [source_node, self.node], cut_off: self.cut_off };
         tokio::try_join!(
             forward(requests, to_node, link.clone()),
             forward(responses, to_caller, link)
@@ -258,7 +260,9 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) ->
             }
 
             // Hold the chunk back while either end of the link is partitioned.
-            let is_connected = |cut: &Option<usize>| cut.is_none_or(|node| !ends.contains(&node));
+            let is_connected = |partitioned_node: &Option<usize>| {
+                partitioned_node.is_none_or(|node| !ends.contains(&node))
+            };
             cut_off.wait_for(is_connected).await.map_err(io::Error::other)?;
             to.write_all(&bytes).await?;
         }

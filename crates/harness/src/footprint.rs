@@ -91,13 +91,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("below")).unwrap();
 
-        let mut full = tempfile::NamedTempFile::new_in(dir.path().join("below")).unwrap();
-        full.write_all(&[1; 100_000]).unwrap();
+        let mut dense_file = tempfile::NamedTempFile::new_in(dir.path().join("below")).unwrap();
+        dense_file.write_all(&[1; 100_000]).unwrap();
         // Some file systems allocate blocks only when they flush the data, so force an fsync.
-        full.as_file().sync_all().unwrap();
+        dense_file.as_file().sync_all().unwrap();
 
-        let hole = tempfile::NamedTempFile::new_in(dir.path()).unwrap();
-        hole.as_file().set_len(1 << 30).unwrap();
+        let sparse_file = tempfile::NamedTempFile::new_in(dir.path()).unwrap();
+        sparse_file.as_file().set_len(1 << 30).unwrap();
 
         let bytes = disk_bytes(dir.path()).unwrap();
         assert!((100_000..1 << 20).contains(&bytes), "{bytes}");

@@ -148,22 +148,22 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
 
     // If a prefix is not linearizable, neither is any longer prefix. So a binary search finds the
     // shortest prefix that is not linearizable.
-    let mut ends: Vec<u64> = history.0.iter().filter_map(|call| call.returned).collect();
-    ends.sort_unstable();
-    let linearizable_prefixes =
-        ends.partition_point(|end| is_linearizable(&prefix_until(&history.0, *end)) != Some(false));
-    let mut shortest = ends
+    let mut response_ticks: Vec<u64> = history.0.iter().filter_map(|call| call.returned).collect();
+    response_ticks.sort_unstable();
+    let linearizable_prefixes = response_ticks
+        .partition_point(|end| is_linearizable(&prefix_until(&history.0, *end)) != Some(false));
+    let mut shortest = response_ticks
         .get(linearizable_prefixes)
         .map_or_else(|| history.0.clone(), |end| prefix_until(&history.0, *end));
 
     // Also drop each read-only operation that the counterexample doesn't need.
     for index in (0..shortest.len()).rev() {
-        let mut without = shortest.clone();
-        let left_out = without.remove(index);
-        if left_out.operation.without_response().is_none()
-            && is_linearizable(&without) == Some(false)
+        let mut candidate = shortest.clone();
+        let removed_call = candidate.remove(index);
+        if removed_call.operation.without_response().is_none()
+            && is_linearizable(&candidate) == Some(false)
         {
-            shortest = without;
+            shortest = candidate;
         }
     }
 
@@ -173,7 +173,7 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
 /// Returns the history as it was known at tick `end`. Writes that were still in flight get an
 /// unknown outcome, and reads that were still in flight are omitted.
 fn prefix_until<O: Operation>(calls: &[Call<O>], end: u64) -> Vec<Call<O>> {
-    let seen =
+    let prefix =
         calls.iter().take_while(|call| call.invoked < end).filter_map(|call| match call.returned {
             Some(returned) if returned <= end => Some(call.clone()),
             _ => Some(Call {
@@ -182,7 +182,7 @@ fn prefix_until<O: Operation>(calls: &[Call<O>], end: u64) -> Vec<Call<O>> {
                 ..call.clone()
             }),
         });
-    seen.collect()
+    prefix.collect()
 }
 
 /// Returns whether the calls are linearizable, or `None` if the search gave up.
@@ -191,11 +191,11 @@ fn is_linearizable<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
         return None;
     }
 
-    let completed = calls.iter().filter(|call| call.returned.is_some()).count();
+    let completed_count = calls.iter().filter(|call| call.returned.is_some()).count();
     let mut search = Search { calls, visited: HashSet::new() };
-    let found = search.linearize(AppliedSet::default(), &O::Object::default(), completed);
+    let has_order = search.linearize(AppliedSet::default(), &O::Object::default(), completed_count);
     // A failed search is conclusive only if it didn't stop at the limit of visited states.
-    (found || search.visited.len() < VISITED_STATES_MAX).then_some(found)
+    (has_order || search.visited.len() < VISITED_STATES_MAX).then_some(has_order)
 }
 
 /// A bit set of the operations that have taken effect.
@@ -223,25 +223,29 @@ struct Search<'h, O: Operation> {
 impl<O: Operation> Search<'_, O> {
     /// Returns whether the calls that are not yet in `applied` can be linearized, starting from the
     /// state `object`. `remaining` counts those that have a response, and so must take effect.
-    fn linearize(&mut self, done: AppliedSet, object: &O::Object, remaining: usize) -> bool {
+    fn linearize(&mut self, applied: AppliedSet, object: &O::Object, remaining: usize) -> bool {
         if remaining == 0 {
             return true;
         }
 
         let calls = self.calls;
-        let open = || calls.iter().enumerate().filter(|(index, _)| !done.contains(*index));
+        let pending_calls =
+            || calls.iter().enumerate().filter(|(index, _)| !applied.contains(*index));
         // A call can take effect next only if it was invoked before any pending call returned.
-        let first_end = open().filter_map(|(_, call)| call.returned).min().unwrap_or(u64::MAX);
+        let earliest_response =
+            pending_calls().filter_map(|(_, call)| call.returned).min().unwrap_or(u64::MAX);
 
-        for (index, call) in open().take_while(|(_, call)| call.invoked < first_end) {
+        for (index, call) in
+            pending_calls().take_while(|(_, call)| call.invoked < earliest_response)
+        {
             let remaining = remaining - usize::from(call.returned.is_some());
             for next in call.operation.apply(object) {
-                let done = done.with(index);
+                let applied = applied.with(index);
                 if self.visited.len() >= VISITED_STATES_MAX {
                     return false;
                 }
-                if self.visited.insert((done, next.clone()))
-                    && self.linearize(done, &next, remaining)
+                if self.visited.insert((applied, next.clone()))
+                    && self.linearize(applied, &next, remaining)
                 {
                     return true;
                 }

@@ -45,16 +45,18 @@ impl OutageLogins {
         let response_lost =
             try_join_all((0..APPS_PER_GROUP).map(|_| log_in(&tenant, grace))).await?;
         let in_flight = try_join_all((0..APPS_PER_GROUP).map(|_| log_in(&tenant, grace))).await?;
-        let strict = log_in(&tenant, Duration::ZERO).await?;
+        let no_grace_token = log_in(&tenant, Duration::ZERO).await?;
         let stolen_late = log_in(&tenant, grace).await?;
         let superseded = log_in(&tenant, grace).await?;
         let successor = refresh(&tenant, &superseded).await?;
 
         // Discard the successors, as if the responses had been lost.
-        let spent = response_lost.iter().chain([&strict, &stolen_late, &successor]);
-        try_join_all(spent.map(|token| refresh(&tenant, token))).await?;
+        let tokens_to_spend =
+            response_lost.iter().chain([&no_grace_token, &stolen_late, &successor]);
+        try_join_all(tokens_to_spend.map(|token| refresh(&tenant, token))).await?;
 
-        let stolen = [(strict, "without a grace"), (superseded, "after its successor's use")];
+        let stolen =
+            [(no_grace_token, "without a grace"), (superseded, "after its successor's use")];
         Ok(Self { tenant, grace, response_lost, in_flight, stolen, stolen_late })
     }
 
@@ -79,7 +81,7 @@ impl OutageLogins {
         }
 
         for (token, when) in &self.stolen {
-            catch_thief(tenant, token, when).await?;
+            ensure_theft_is_detected(tenant, token, when).await?;
         }
         Ok(())
     }
@@ -93,9 +95,9 @@ impl OutageLogins {
     /// Checks all logins, once the cluster has served for [`Self::max_grace`]. Returns how many
     /// honest apps are still logged in.
     pub async fn check(&self) -> Result<usize> {
-        catch_thief(&self.tenant, &self.stolen_late, "after two graces").await?;
-        let honest = self.in_flight.iter().chain(&self.response_lost);
-        Ok(try_join_all(honest.map(|token| refresh(&self.tenant, token))).await?.len())
+        ensure_theft_is_detected(&self.tenant, &self.stolen_late, "after two graces").await?;
+        let app_tokens = self.in_flight.iter().chain(&self.response_lost);
+        Ok(try_join_all(app_tokens.map(|token| refresh(&self.tenant, token))).await?.len())
     }
 }
 
@@ -112,7 +114,7 @@ async fn refresh(tenant: &Tenant, token: &RefreshToken) -> Result<RefreshToken> 
     }
 }
 
-async fn catch_thief(tenant: &Tenant, token: &RefreshToken, when: &str) -> Result<()> {
+async fn ensure_theft_is_detected(tenant: &Tenant, token: &RefreshToken, when: &str) -> Result<()> {
     let response = tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await?;
     // `Revoked` also counts: if the client library retried the call, its first attempt may have
     // detected the reuse and revoked the family.

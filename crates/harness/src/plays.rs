@@ -76,15 +76,15 @@ struct Caller<'p, O> {
 }
 
 impl<'p, O: Operation> Caller<'p, O> {
-    fn tenant(&mut self) -> &'p Tenant {
+    fn tenant_at_random_node(&mut self) -> &'p Tenant {
         let tenants = self.setup.tenants;
         &tenants[self.rng.random_range(0..tenants.len())]
     }
 
     async fn sleep_randomly(&mut self) {
-        let longest = self.setup.max_delay;
-        if !longest.is_zero() {
-            sleep(self.rng.random_range(Duration::ZERO..longest)).await;
+        let max_delay = self.setup.max_delay;
+        if !max_delay.is_zero() {
+            sleep(self.rng.random_range(Duration::ZERO..max_delay)).await;
         }
     }
 
@@ -186,8 +186,8 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
         // Usually pick the newest token, and sometimes one of its two predecessors.
         let (index, token) = {
             let tokens = tokens.lock();
-            let back = [0, 0, 0, 1, 2][caller.rng.random_range(0..5)];
-            let index = tokens.len().saturating_sub(1 + back);
+            let generations_back = [0, 0, 0, 1, 2][caller.rng.random_range(0..5)];
+            let index = tokens.len().saturating_sub(1 + generations_back);
             (index as u64, tokens[index].clone())
         };
         let timeout = caller.pick_timeout();
@@ -195,9 +195,13 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
         match caller.rng.random_range(0..100) {
             0..60 => {
                 let request = Family::Rotate { presented: index, answer: None };
-                let call = caller.tenant().rotate(&token, RotateContext::new("web"), timeout);
+                let call = caller.tenant_at_random_node().rotate(
+                    &token,
+                    RotateContext::new("web"),
+                    timeout,
+                );
                 let to_operation = |rotation: Result<Rotation, Refusal>| {
-                    let keep = |issued: jeton_client::Issued| {
+                    let remember_token = |issued: jeton_client::Issued| {
                         let mut tokens = tokens.lock();
                         let digest = token_digest(&issued.token);
                         if issued.generation.0 - first_generation == tokens.len() as u64 {
@@ -207,8 +211,10 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
                     };
 
                     let answer = match rotation.ok()? {
-                        Rotation::Rotated(issued) => RotateOutcome::Rotated(keep(issued)),
-                        Rotation::Replayed(issued) => RotateOutcome::Replayed(keep(issued)),
+                        Rotation::Rotated(issued) => RotateOutcome::Rotated(remember_token(issued)),
+                        Rotation::Replayed(issued) => {
+                            RotateOutcome::Replayed(remember_token(issued))
+                        }
                         Rotation::Superseded { head, .. } => {
                             RotateOutcome::Superseded { newest: head.0 - first_generation }
                         }
@@ -221,7 +227,7 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
             }
             60..98 => {
                 let request = Family::Validate { presented: index, valid: false };
-                let call = caller.tenant().validate(&token, Check::new(), timeout);
+                let call = caller.tenant_at_random_node().validate(&token, Check::new(), timeout);
                 let to_operation = |response: Result<Validation, Refusal>| {
                     let valid = matches!(response.ok()?, Validation::Active(_));
                     Some(Family::Validate { presented: index, valid })
@@ -229,7 +235,8 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
                 caller.call(&request, call, to_operation).await
             }
             _ => {
-                let call = caller.tenant().revoke_family(token.family(), None, timeout);
+                let call =
+                    caller.tenant_at_random_node().revoke_family(token.family(), None, timeout);
                 caller
                     .call(&Family::Revoke, call, |response| response.ok().map(|_| Family::Revoke))
                     .await
@@ -241,37 +248,37 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
 
 async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
     let name = format!("lock-{object}");
-    let holders = AtomicU32::new(0);
+    let next_holder = AtomicU32::new(0);
     run_callers(setup, object, async |caller: &mut Caller<'_, Lock>| {
-        let tenant = caller.tenant();
+        let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
-        let number = |holder: &jeton_client::HolderId| holder.as_str().parse::<u32>().ok();
+        let parse_holder = |holder: &jeton_client::HolderId| holder.as_str().parse::<u32>().ok();
 
         if caller.rng.random_bool(0.4) {
             let read = tenant.get_lock(name.as_str(), Consistency::Linearizable, timeout);
-            let response =
+            let to_operation =
                 |response: Result<jeton_client::Read<jeton_client::LockView>, Refusal>| {
                     let held = match response.ok()?.value.held {
-                        Some(held) => Some((number(&held.holder)?, held.fence.0)),
+                        Some(held) => Some((parse_holder(&held.holder)?, held.fence.0)),
                         None => None,
                     };
                     Some(Lock::Look { held })
                 };
-            return caller.call(&Lock::Look { held: None }, read, response).await;
+            return caller.call(&Lock::Look { held: None }, read, to_operation).await;
         }
 
         // Otherwise acquire the lock under a unique holder name, hold it briefly, and release it.
-        let holder = holders.fetch_add(1, Ordering::Relaxed);
-        let new = NewLease::new(name.as_str())
+        let holder = next_holder.fetch_add(1, Ordering::Relaxed);
+        let new_lease = NewLease::new(name.as_str())
             .holder(holder.to_string().as_str())
             .ttl(LONG_LIFETIME / 60);
 
         let recording = caller.recording;
         let invoked = caller.recording.invoke();
-        let lease = match tenant.acquire(new, timeout).await {
+        let lease = match tenant.acquire(new_lease, timeout).await {
             Ok(Acquisition::Granted(lease)) => lease,
             Ok(Acquisition::Held { holder: by, .. }) => {
-                let answer = number(&by).map(AcquireOutcome::HeldBy);
+                let answer = parse_holder(&by).map(AcquireOutcome::HeldBy);
                 ensure!(answer.is_some(), "held by {by}");
                 recording.record_completed(
                     caller.number,
@@ -322,10 +329,10 @@ fn to_model_refusal(refusal: Refusal) -> Option<RecordRefusal> {
 /// Converts a response to the record model's form. Returns `None` for an unexpected refusal.
 fn to_model_response<T, U>(
     response: Result<T, Refusal>,
-    then: impl FnOnce(T) -> U,
+    convert: impl FnOnce(T) -> U,
 ) -> Option<Option<Result<U, RecordRefusal>>> {
     Some(Some(match response {
-        Ok(response) => Ok(then(response)),
+        Ok(response) => Ok(convert(response)),
         Err(refusal) => Err(to_model_refusal(refusal)?),
     }))
 }
@@ -336,18 +343,18 @@ fn decode_value(value: &[u8]) -> u32 {
 
 async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
     let key = digest(format!("record-{object}"));
-    let values = AtomicU32::new(1);
+    let next_value = AtomicU32::new(1);
     run_callers(setup, object, async |caller: &mut Caller<'_, Record>| {
-        let tenant = caller.tenant();
+        let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
 
         match caller.rng.random_range(0..100) {
             0..45 => {
-                let value = values.fetch_add(1, Ordering::Relaxed);
+                let value = next_value.fetch_add(1, Ordering::Relaxed);
                 let version = caller.rng.random_range(1..12);
-                let when =
+                let conditions =
                     [PutCondition::Always, PutCondition::Absent, PutCondition::Version(version)];
-                let when = when[caller.rng.random_range(0..3)];
+                let when = conditions[caller.rng.random_range(0..3)];
                 let new = NewRecord::new("note", key).value(value.to_be_bytes().to_vec());
                 let new = match when {
                     PutCondition::Always => new,
@@ -406,7 +413,7 @@ async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
 async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
     let name = format!("session-{object}");
     run_callers(setup, object, async |caller: &mut Caller<'_, Session>| {
-        let tenant = caller.tenant();
+        let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
 
         match caller.rng.random_range(0..100) {
@@ -460,24 +467,24 @@ async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
 
 async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
     let name = format!("user-{object}");
-    let logins = AtomicU32::new(0);
-    let known = Mutex::new(Vec::new());
+    let next_login = AtomicU32::new(0);
+    let created_logins = Mutex::new(Vec::new());
     run_callers(setup, object, async |caller: &mut Caller<'_, Subject>| {
-        let tenant = caller.tenant();
+        let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
         let known_login = {
-            let known = known.lock();
-            let index = caller.rng.random_range(0..known.len().max(1));
-            known.get(index).copied()
+            let created_logins = created_logins.lock();
+            let index = caller.rng.random_range(0..created_logins.len().max(1));
+            created_logins.get(index).copied()
         };
 
         match (known_login, caller.rng.random_range(0..100)) {
             (None, _) | (_, 0..20) => {
-                let login = logins.fetch_add(1, Ordering::Relaxed);
+                let login = next_login.fetch_add(1, Ordering::Relaxed);
                 let new = NewFamily::new(name.as_str(), "web");
                 let to_operation = |issued: Result<jeton_client::Issued, Refusal>| {
                     match issued {
-                        Ok(issued) => known.lock().push((login, issued.family)),
+                        Ok(issued) => created_logins.lock().push((login, issued.family)),
                         // The first attempt created the family, and a logout revoked it before the
                         // retry.
                         Err(Refusal::Revoked(_)) => {}
@@ -489,10 +496,10 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
                 caller.call(&Subject::LogIn { login }, creation, to_operation).await
             }
             (_, 20..28) => {
-                let cut = tenant.revoke_where(Cut::of_subject(name.as_str()), timeout);
+                let logout = tenant.revoke_where(Cut::of_subject(name.as_str()), timeout);
                 let to_operation =
                     |response: Result<_, Refusal>| response.ok().map(|_| Subject::LogOutEverywhere);
-                caller.call(&Subject::LogOutEverywhere, cut, to_operation).await
+                caller.call(&Subject::LogOutEverywhere, logout, to_operation).await
             }
             (Some((login, family)), _) => {
                 let get = tenant.get_family(family, Consistency::Linearizable, timeout);
@@ -511,7 +518,7 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
 /// watchers receive the revocations in one valid order, and returns the number of calls.
 async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
     let recording = Recording::<Watch>::default();
-    let revoked = AtomicU32::new(0);
+    let next_subject = AtomicU32::new(0);
     let Setup { tenants, max_delay } = setup;
     let prefix = format!("watched-{object}-");
     let finished_at = Mutex::new(None);
@@ -526,7 +533,7 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
         while !matches!(watcher.next().await, Notice::Fresh { .. }) {}
     }
 
-    let receive = watchers.into_iter().enumerate().map(async |(caller, mut watcher)| {
+    let receivers = watchers.into_iter().enumerate().map(async |(caller, mut watcher)| {
         let mut place = 0;
         let mut invoked = recording.invoke();
         loop {
@@ -558,10 +565,10 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
         }
     });
 
-    let revoke = (0..2).map(async |caller: usize| {
+    let revokers = (0..2).map(async |caller: usize| {
         for nth in 0..CALLS_PER_CALLER {
             sleep(max_delay / 2).await;
-            let subject = revoked.fetch_add(1, Ordering::Relaxed);
+            let subject = next_subject.fetch_add(1, Ordering::Relaxed);
             let tenant = &tenants[(caller + nth) % tenants.len()];
             let invoked = recording.invoke();
             let cut = Cut::of_subject(format!("{prefix}{subject}").as_str());
@@ -580,12 +587,12 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
             }
         }
     });
-    let revoke = async {
-        join_all(revoke).await;
+    let run_revokers = async {
+        join_all(revokers).await;
         *finished_at.lock() = Some(Instant::now());
     };
 
-    let (received, ()) = join(join_all(receive), revoke).await;
+    let (received, ()) = join(join_all(receivers), run_revokers).await;
     received.into_iter().collect::<Result<Vec<()>>>()?;
     check_history(&recording, object)
 }

@@ -39,11 +39,11 @@ pub fn free_address() -> Result<SocketAddr> {
 /// Reserves `address` if both its UDP port and its TCP port are free. Returns whether they were.
 fn reserve(address: SocketAddr) -> bool {
     let Ok(reservation) = UdpSocket::bind(address) else { return false };
-    let free = TcpListener::bind(address).is_ok();
-    if free {
+    let is_free = TcpListener::bind(address).is_ok();
+    if is_free {
         RESERVED.lock().unwrap_or_else(PoisonError::into_inner).push(reservation);
     }
-    free
+    is_free
 }
 
 #[cfg(test)]

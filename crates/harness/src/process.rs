@@ -47,7 +47,7 @@ pub struct Process {
     /// close it.
     _stdin: Option<ChildStdin>,
     /// The CPU time of the runs that have exited, each read just before its exit.
-    cpu_before: Duration,
+    earlier_cpu_time: Duration,
     /// The process id of the latest run.
     latest_pid: Arc<AtomicU32>,
 }
@@ -56,9 +56,9 @@ impl Process {
     /// Starts the process.
     pub fn start(spec: ProcessSpec) -> Result<Self> {
         let child = None;
-        let cpu_before = Duration::ZERO;
+        let earlier_cpu_time = Duration::ZERO;
         let mut process =
-            Self { spec, child, _stdin: None, cpu_before, latest_pid: Arc::default() };
+            Self { spec, child, _stdin: None, earlier_cpu_time, latest_pid: Arc::default() };
         process.restart()?;
         Ok(process)
     }
@@ -74,18 +74,19 @@ impl Process {
             .append(true)
             .open(&self.spec.log)
             .with_context(|| format!("can't open log {}", self.spec.log.display()))?;
-        let errors = log.try_clone().context("can't share the log between output and errors")?;
+        let stderr_log =
+            log.try_clone().context("can't share the log between output and errors")?;
 
         let mut command = match &self.spec.network {
             None => Command::new(&self.spec.binary),
             // `nsenter` execs the program, so the process id stays the same.
             Some(namespace) => {
-                let mut enter = Command::new("nsenter");
-                enter
+                let mut nsenter = Command::new("nsenter");
+                nsenter
                     .arg(format!("--net={}", namespace.display()))
                     .arg("--")
                     .arg(&self.spec.binary);
-                enter
+                nsenter
             }
         };
 
@@ -101,7 +102,7 @@ impl Process {
             .env(ENDS_WITH_STDIN, "1")
             .stdin(Stdio::piped())
             .stdout(log)
-            .stderr(errors)
+            .stderr(stderr_log)
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("can't start {}", self.spec.binary.display()))?;
@@ -219,14 +220,14 @@ impl Process {
         let cpu = self.cpu_time();
         let status = self.child()?.wait().await.context("can't wait for the process")?;
         self.child = None;
-        self.cpu_before = cpu;
+        self.earlier_cpu_time = cpu;
         Ok(status)
     }
 
     /// User and system CPU time of all runs so far.
     pub fn cpu_time(&self) -> Duration {
-        let now = self.pid().and_then(|pid| read_cpu_time(pid).ok()).unwrap_or_default();
-        self.cpu_before + now
+        let current_run = self.pid().and_then(|pid| read_cpu_time(pid).ok()).unwrap_or_default();
+        self.earlier_cpu_time + current_run
     }
 
     /// Returns the last `lines_max` lines of the process's log, for error messages.
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_ticks_survive_a_hostile_program_name() {
+    fn cpu_ticks_are_parsed_when_the_program_name_contains_parentheses() {
         let stat = "7 (a) b (c) R 1 7 7 0 -1 4194560 1 0 0 0 120 34 5 6 20 0 1 0 9 0 0";
         assert_eq!(cpu_ticks(stat), Some(154));
         assert_eq!(cpu_ticks("nonsense"), None);
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stop_waits_for_the_handler_of_the_process() {
+    async fn stop_waits_for_the_sigterm_handler_to_finish() {
         let dir = tempfile::tempdir().unwrap();
         let script = "trap 'kill $!; echo bye; exit 0' TERM; sleep 60 & echo up; wait";
         let mut process = start_script(dir.path(), script).await;

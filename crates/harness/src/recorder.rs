@@ -23,12 +23,12 @@ pub struct Recorder(Arc<Shared>);
 struct Shared {
     history: Mutex<History>,
     totals: Mutex<Totals>,
-    gap: Mutex<Gap>,
+    gap: Mutex<WriteGap>,
 }
 
 /// Measures the longest period in which no write succeeded.
 #[derive(Debug, Default)]
-struct Gap {
+struct WriteGap {
     /// The time of the last successful write, or the start of the measurement if that is later.
     /// `None` while no measurement is running.
     since: Option<Instant>,
@@ -92,7 +92,13 @@ impl Recorder {
     }
 
     /// Records that a family was created.
-    pub fn created(&self, invoked: Invocation, key: FamilyKey, roots: Roots, position: Position) {
+    pub fn record_creation(
+        &self,
+        invoked: Invocation,
+        key: FamilyKey,
+        roots: Roots,
+        position: Position,
+    ) {
         let call = self.finish_call(invoked);
         self.0.totals.lock().created += 1;
         self.record_success();
@@ -101,7 +107,7 @@ impl Recorder {
     }
 
     /// Records the response to a rotation, or that its outcome is unknown.
-    pub fn rotation(
+    pub fn record_rotation(
         &self,
         invoked: Invocation,
         key: &FamilyKey,
@@ -132,7 +138,12 @@ impl Recorder {
 
     /// Records a revocation. `acknowledged` is the position at which it took effect, or `None` if
     /// its outcome is unknown.
-    pub fn revocation(&self, invoked: Invocation, target: Target, acknowledged: Option<Position>) {
+    pub fn record_revocation(
+        &self,
+        invoked: Invocation,
+        target: Target,
+        acknowledged: Option<Position>,
+    ) {
         let call = self.finish_call(invoked);
         match acknowledged {
             Some(_) => {
@@ -146,7 +157,7 @@ impl Recorder {
 
     /// Counts an attempt to redeem an authorization code, and returns the entry for its
     /// [`CodeHistory`].
-    pub fn redemption(
+    pub fn finish_redemption(
         &self,
         invoked: Invocation,
         by: Redeemer,
@@ -161,18 +172,18 @@ impl Recorder {
     }
 
     /// Records all attempts to redeem one authorization code.
-    pub fn code(&self, code: CodeHistory) {
-        self.0.history.lock().codes.push(code);
+    pub fn record_code(&self, record_code: CodeHistory) {
+        self.0.history.lock().codes.push(record_code);
     }
 
     /// Records that a lock was held.
-    pub fn hold(&self, hold: Hold) {
+    pub fn record_hold(&self, record_hold: Hold) {
         self.0.totals.lock().grants += 1;
-        self.0.history.lock().holds.push(hold);
+        self.0.history.lock().holds.push(record_hold);
     }
 
     /// Records an accepted or refused write to a record that is protected by a lock.
-    pub fn guarded(&self, write: GuardedWrite) {
+    pub fn record_guarded_write(&self, write: GuardedWrite) {
         match write.written {
             Some(_) => self.record_success(),
             None => self.0.totals.lock().stale_refused += 1,
@@ -181,7 +192,7 @@ impl Recorder {
     }
 
     /// Records how long a revocation took to reach a local view, or that it never arrived.
-    pub fn view_delay(&self, delay: ViewDelay) {
+    pub fn record_view_delay(&self, delay: ViewDelay) {
         if let Some(after) = delay.denied_after {
             let mut totals = self.0.totals.lock();
             totals.denied += 1;
@@ -191,13 +202,13 @@ impl Recorder {
     }
 
     /// Starts measuring the longest time without a successful write.
-    pub fn gap_start(&self) {
+    pub fn start_gap_measurement(&self) {
         self.0.gap.lock().since = Some(Instant::now());
     }
 
     /// Stops the measurement. Returns the longest time without a successful write, over all
     /// measurements of this recorder.
-    pub fn gap_end(&self) -> Duration {
+    pub fn stop_gap_measurement(&self) -> Duration {
         let mut gap = self.0.gap.lock();
         if let Some(since) = gap.since.take() {
             gap.longest = gap.longest.max(since.elapsed());
@@ -249,8 +260,14 @@ mod tests {
         // The call that is invoked first returns last.
         let first = recorder.invoke();
         let second = recorder.invoke();
-        recorder.rotation(second, &key, Generation(0), Caller::Owner, ObservedRotation::Unknown);
-        recorder.rotation(
+        recorder.record_rotation(
+            second,
+            &key,
+            Generation(0),
+            Caller::Owner,
+            ObservedRotation::Unknown,
+        );
+        recorder.record_rotation(
             first,
             &key,
             Generation(0),
@@ -274,20 +291,20 @@ mod tests {
         let key = FamilyKey { tenant: TenantId::new("t").unwrap(), family: FamilyId([1; 16]) };
         let revoke = || {
             let invoked = recorder.invoke();
-            recorder.revocation(invoked, Target::Family(key.clone()), Some(Position(1)));
+            recorder.record_revocation(invoked, Target::Family(key.clone()), Some(Position(1)));
         };
 
         // Time before the start of the measurement doesn't count.
         tokio::time::advance(Duration::from_secs(60)).await;
-        recorder.gap_start();
+        recorder.start_gap_measurement();
         tokio::time::advance(Duration::from_millis(700)).await;
         revoke();
         tokio::time::advance(Duration::from_millis(20)).await;
         revoke();
-        assert_eq!(recorder.gap_end(), Duration::from_millis(700));
+        assert_eq!(recorder.stop_gap_measurement(), Duration::from_millis(700));
 
         // Time after the end of the measurement doesn't count either.
         tokio::time::advance(Duration::from_secs(5)).await;
-        assert_eq!(recorder.gap_end(), Duration::from_millis(700));
+        assert_eq!(recorder.stop_gap_measurement(), Duration::from_millis(700));
     }
 }

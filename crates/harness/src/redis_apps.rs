@@ -30,12 +30,12 @@ const RELEASE_SCRIPT: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
 pub async fn run(
     nodes: &[String],
     tenant: &str,
-    object: u64,
+    run_id: u64,
     rounds: &AtomicUsize,
 ) -> Result<usize> {
     let holders = AtomicUsize::default();
     let journal = Journal::default();
-    let shared = Shared { nodes, tenant, object, rounds, holders, journal };
+    let shared = Shared { nodes, tenant, run_id, rounds, holders, journal };
     let mut reader = App::new(&shared, APPS).redis;
     let journal = &shared.journal;
 
@@ -48,19 +48,19 @@ pub async fn run(
         }
     }
 
-    let apps = try_join_all((0..APPS).map(|number| App::new(&shared, number).work())).await?;
+    let apps = try_join_all((0..APPS).map(|number| App::new(&shared, number).run_rounds())).await?;
 
     // Every acknowledged session must be readable, and no code may be consumed twice.
     let mut increments = 0;
     let mut unknown_increments = 0;
-    let mut maybe_won = BTreeSet::new();
+    let mut maybe_consumed_codes = BTreeSet::new();
     let mut winners = BTreeMap::new();
     for (number, result) in apps.into_iter().enumerate() {
         for session in result.sessions {
-            let found = reader.read(&session).await?;
+            let stored = reader.read(&session).await?;
             ensure!(
-                found == Some(session.clone()),
-                "{session} was acknowledged, and is {found:?}{}",
+                stored == Some(session.clone()),
+                "{session} was acknowledged, and is {stored:?}{}",
                 journal.recent_commands(&session)
             );
         }
@@ -68,15 +68,15 @@ pub async fn run(
         increments += result.increments;
         unknown_increments += result.unknown_increments;
 
-        for code in result.won {
-            let other = winners.insert(code, number);
+        for code in result.consumed_codes {
+            let previous_winner = winners.insert(code, number);
             ensure!(
-                other.is_none() || maybe_set_twice.contains(&code),
-                "code {code} was taken by apps {number} and {other:?}{}",
+                previous_winner.is_none() || maybe_set_twice.contains(&code),
+                "code {code} was taken by apps {number} and {previous_winner:?}{}",
                 journal.recent_commands(&shared.code_key(code))
             );
         }
-        maybe_won.extend(result.maybe_won);
+        maybe_consumed_codes.extend(result.maybe_consumed_codes);
     }
 
     // The counter must include all acknowledged increments, and may include unknown ones.
@@ -91,22 +91,22 @@ pub async fn run(
 
     // Every code must have been consumed by some app.
     for code in 0..ROUNDS {
-        let is_won = winners.contains_key(&code) || maybe_won.contains(&code);
+        let is_consumed = winners.contains_key(&code) || maybe_consumed_codes.contains(&code);
         ensure!(
-            is_won,
+            is_consumed,
             "no app consumed code {code}{}",
             journal.recent_commands(&shared.code_key(code))
         );
     }
 
-    Ok(journal.commands())
+    Ok(journal.command_count())
 }
 
 /// State shared by all apps.
 struct Shared<'s> {
     nodes: &'s [String],
     tenant: &'s str,
-    object: u64,
+    run_id: u64,
     rounds: &'s AtomicUsize,
     /// The number of apps that currently believe they hold the lock. It must never exceed one.
     holders: AtomicUsize,
@@ -115,11 +115,11 @@ struct Shared<'s> {
 
 impl Shared<'_> {
     fn code_key(&self, round: usize) -> String {
-        format!("code:{}:{round}", self.object)
+        format!("code:{}:{round}", self.run_id)
     }
 
     fn counter_key(&self) -> String {
-        format!("hits:{}", self.object)
+        format!("hits:{}", self.run_id)
     }
 }
 
@@ -136,10 +136,10 @@ struct AppResult {
     increments: i64,
     /// Increments whose outcome is unknown.
     unknown_increments: i64,
-    won: BTreeSet<usize>,
+    consumed_codes: BTreeSet<usize>,
     /// The rounds in which the app may have consumed the code, because its `GETDEL` had an unknown
     /// outcome.
-    maybe_won: BTreeSet<usize>,
+    maybe_consumed_codes: BTreeSet<usize>,
 }
 
 impl<'s> App<'s> {
@@ -151,7 +151,7 @@ impl<'s> App<'s> {
     /// Acquires the shared lock with the value `token`, checks that no other app holds it, and
     /// releases it.
     async fn lock(&mut self, token: &str) -> Result<()> {
-        let name = format!("lock:{}", self.shared.object);
+        let name = format!("lock:{}", self.shared.run_id);
         let mut may_hold_lock = false;
         loop {
             match self.redis.send(&["SET", &name, token, "NX", "PX", "60000"]).await? {
@@ -165,9 +165,9 @@ impl<'s> App<'s> {
             }
         }
 
-        let others = self.shared.holders.fetch_add(1, SeqCst);
+        let other_holders = self.shared.holders.fetch_add(1, SeqCst);
         ensure!(
-            others == 0,
+            other_holders == 0,
             "{name} has two holders{}",
             self.shared.journal.recent_commands(&name)
         );
@@ -178,12 +178,12 @@ impl<'s> App<'s> {
         Ok(())
     }
 
-    async fn work(mut self) -> Result<AppResult> {
+    async fn run_rounds(mut self) -> Result<AppResult> {
         let mut result = AppResult::default();
         let shared = self.shared;
         for round in 0..ROUNDS {
             shared.rounds.fetch_max(round, SeqCst);
-            let session = format!("session:{}:{}:{round}", shared.object, self.number);
+            let session = format!("session:{}:{}:{round}", shared.run_id, self.number);
             if self.redis.send(&["SET", &session, &session, "EX", "600"]).await?
                 == Some(RedisAnswer::Ok)
             {
@@ -196,9 +196,9 @@ impl<'s> App<'s> {
             }
 
             match self.redis.send(&["GETDEL", &shared.code_key(round)]).await? {
-                Some(RedisAnswer::Text(_)) => drop(result.won.insert(round)),
+                Some(RedisAnswer::Text(_)) => drop(result.consumed_codes.insert(round)),
                 Some(_) => {}
-                None => drop(result.maybe_won.insert(round)),
+                None => drop(result.maybe_consumed_codes.insert(round)),
             }
 
             self.lock(&session).await?;

@@ -31,16 +31,19 @@ impl Journal {
     }
 
     /// Number of commands.
-    pub fn commands(&self) -> usize {
+    pub fn command_count(&self) -> usize {
         self.0.lock().len()
     }
 
     /// Returns the latest commands on `key`, one per line.
     pub fn recent_commands(&self, key: &str) -> String {
-        let all = self.0.lock();
-        let word = format!(" {key} ");
-        let lines: Vec<&str> =
-            all.iter().map(String::as_str).filter(|line| line.contains(&word)).collect();
+        let entries = self.0.lock();
+        let delimited_key = format!(" {key} ");
+        let lines: Vec<&str> = entries
+            .iter()
+            .map(String::as_str)
+            .filter(|line| line.contains(&delimited_key))
+            .collect();
         lines[lines.len().saturating_sub(PRINTED_COMMANDS_MAX)..].concat()
     }
 }
@@ -99,10 +102,10 @@ impl<'c> RedisCaller<'c> {
     async fn connect(&mut self) -> Option<RedisConnection> {
         self.connect_attempts += 1;
         let node = &self.nodes[self.connect_attempts % self.nodes.len()];
-        if let Ok(mut new) = RedisConnection::connect(node, None).await {
-            let auth_result = new.ask(&[vec!["AUTH", self.tenant, "any"]]).await;
+        if let Ok(mut connection) = RedisConnection::connect(node, None).await {
+            let auth_result = connection.ask(&[vec!["AUTH", self.tenant, "any"]]).await;
             if auth_result.is_ok_and(|replies| replies == [RedisAnswer::Ok]) {
-                return Some(new);
+                return Some(connection);
             }
         }
 

@@ -53,9 +53,10 @@ impl Scratch {
         let dir = dir.context("can't make a temporary directory")?;
 
         // Lock the file before renaming it, so that no other process sees it unlocked.
-        let locked = tempfile::NamedTempFile::new_in(dir.path()).context("can't make a file")?;
-        locked.as_file().try_lock().context("can't lock a new file")?;
-        let owner = locked.persist(dir.path().join(OWNER_FILE)).context("can't rename the lock file")?;
+        let lock_file = tempfile::NamedTempFile::new_in(dir.path()).context("can't make a file")?;
+        lock_file.as_file().try_lock().context("can't lock a new file")?;
+        let owner =
+            lock_file.persist(dir.path().join(OWNER_FILE)).context("can't rename the lock file")?;
         Ok(Self { dir, owner })
     }
 
@@ -66,8 +67,8 @@ impl Scratch {
 
     /// Keeps the directory permanently.
     pub fn keep(mut self) -> Result<PathBuf> {
-        let marked = self.owner.write_all(b"kept\n").and_then(|()| self.owner.sync_all());
-        marked.context("can't mark a directory as kept")?;
+        let mark_result = self.owner.write_all(b"kept\n").and_then(|()| self.owner.sync_all());
+        mark_result.context("can't mark a directory as kept")?;
         Ok(self.dir.keep())
     }
 }
@@ -76,8 +77,9 @@ impl Scratch {
 /// read or removed.
 fn remove_abandoned(parent: &Path) {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
-    let ours = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DIR_PREFIX));
-    for dir in ours.map(|entry| entry.path()) {
+    let scratch_entries =
+        entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DIR_PREFIX));
+    for dir in scratch_entries.map(|entry| entry.path()) {
         // Skip symbolic links, which could point outside `parent`, and other users' directories.
         let is_dir = dir
             .symlink_metadata()
@@ -153,17 +155,17 @@ mod tests {
     }
 
     /// Simulates a killed owner: releases the directory's lock without removing its files.
-    fn abandoned(scratch: Scratch) -> PathBuf {
+    fn abandon(scratch: Scratch) -> PathBuf {
         scratch.dir.keep()
     }
 
     #[test]
     fn abandoned_directory_is_removed_when_the_next_is_created() {
         let parent = tempfile::tempdir().unwrap();
-        let alive = Scratch::new_in(parent.path()).unwrap();
+        let in_use = Scratch::new_in(parent.path()).unwrap();
         let killed = Scratch::new_in(parent.path()).unwrap();
         std::fs::create_dir(killed.path().join("node-1")).unwrap();
-        let leftover = abandoned(killed);
+        let leftover = abandon(killed);
         assert!(leftover.join(OWNER_FILE).exists());
 
         // Unrelated directories and symbolic links must survive the cleanup.
@@ -174,12 +176,12 @@ mod tests {
 
         let next = Scratch::new_in(parent.path()).unwrap();
         assert!(!leftover.exists());
-        assert!(alive.path().exists() && next.path().exists());
+        assert!(in_use.path().exists() && next.path().exists());
 
-        drop((alive, next));
-        let mut rest = names(parent.path());
-        rest.sort();
-        assert_eq!(rest, ["else", "jeton-link", "jeton-of-another"]);
+        drop((in_use, next));
+        let mut remaining_names = names(parent.path());
+        remaining_names.sort();
+        assert_eq!(remaining_names, ["else", "jeton-link", "jeton-of-another"]);
     }
 
     #[test]
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_outlived_its_owner_is_ended() {
+    async fn node_running_in_an_abandoned_directory_is_killed() {
         let parent = tempfile::tempdir().unwrap();
         let killed = Scratch::new_in(parent.path()).unwrap();
         let data = killed.path().join("node-1/data");
@@ -207,7 +209,7 @@ mod tests {
         // so keeps the owner file locked.
         node.stdout.take().unwrap().read_exact(&mut [0]).await.unwrap();
 
-        let leftover = abandoned(killed);
+        let leftover = abandon(killed);
         drop(Scratch::new_in(parent.path()).unwrap());
         assert!(!leftover.exists());
         assert!(!node.wait().await.unwrap().success());

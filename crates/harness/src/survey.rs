@@ -30,14 +30,14 @@ const DIGEST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub async fn survey(
     cluster: &Cluster,
     history: &History,
-    newest: &HashMap<FamilyKey, RefreshToken>,
+    newest_tokens: &HashMap<FamilyKey, RefreshToken>,
 ) -> Result<Vec<NodeView>> {
     let position = newest_position(history);
     let mut nodes = Vec::new();
     for node in 0..cluster.len() {
         let name = cluster.name(node);
         let client = cluster.client(node)?;
-        let families = query_families(client, history, newest, position)
+        let families = query_families(client, history, newest_tokens, position)
             .await
             .with_context(|| format!("{name} did not answer"))?;
         nodes.push(NodeView { node: name.to_owned(), families, digests: BTreeMap::new() });
@@ -59,11 +59,11 @@ pub fn newest_position(history: &History) -> Position {
 async fn query_families(
     client: &Client,
     history: &History,
-    newest: &HashMap<FamilyKey, RefreshToken>,
+    newest_tokens: &HashMap<FamilyKey, RefreshToken>,
     position: Position,
 ) -> Result<HashMap<FamilyKey, ObservedFamily>> {
     let queries = history.families.keys().map(|key| async move {
-        let seen = query_family(client, key, newest.get(key), position).await?;
+        let seen = query_family(client, key, newest_tokens.get(key), position).await?;
         Ok::<_, Error>((key.clone(), seen))
     });
     Ok(futures::stream::iter(queries).buffer_unordered(CONCURRENCY).try_collect().await?)
@@ -114,8 +114,9 @@ async fn wait_for_digests(
     while common_position(nodes).is_none() && Instant::now() < deadline {
         for (index, view) in nodes.iter_mut().enumerate() {
             let Ok(status) = cluster.status(index).await else { continue };
-            let fresh = status.digests.into_iter().filter(|(position, _)| *position > after);
-            view.digests.extend(fresh);
+            let recent_digests =
+                status.digests.into_iter().filter(|(position, _)| *position > after);
+            view.digests.extend(recent_digests);
         }
         sleep(DIGEST_POLL_INTERVAL).await;
     }

@@ -15,12 +15,12 @@ impl Tick {
     /// The present moment.
     #[allow(clippy::disallowed_types)] // the order of ticks doesn't depend on the wall clock
     pub fn now() -> Self {
-        static LAST: AtomicU64 = AtomicU64::new(0);
+        static NEXT_TICK: AtomicU64 = AtomicU64::new(0);
         let wall = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         let wall = wall.unwrap_or_default().as_micros() as u64;
         // Follow the wall clock forwards, but never repeat a value or go backwards.
-        LAST.fetch_max(wall, SeqCst);
-        Self(LAST.fetch_add(1, SeqCst))
+        NEXT_TICK.fetch_max(wall, SeqCst);
+        Self(NEXT_TICK.fetch_add(1, SeqCst))
     }
 
     /// Returns the time elapsed since `earlier`, saturating at zero.

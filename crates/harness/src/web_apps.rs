@@ -59,10 +59,10 @@ impl WebApp<'_> {
     ///
     /// # Errors
     /// Fails if an ended login becomes active again, or an unrelated login ends.
-    pub async fn run(self, object: u64) -> Result<usize> {
-        let mut rng = StdRng::seed_from_u64(object);
+    pub async fn run(self, run_id: u64) -> Result<usize> {
+        let mut rng = StdRng::seed_from_u64(run_id);
         let ending = [Ending::Logout, Ending::Revocation, Ending::Erasure][rng.random_range(0..3)];
-        let user = format!("visitor-{object}");
+        let user = format!("visitor-{run_id}");
         let journal = Journal::default();
 
         // Both users get the same kinds of logins. The neighbour's logins must all stay active.
@@ -77,24 +77,27 @@ impl WebApp<'_> {
         let mut logins = try_join_all(logins).await?;
 
         // Log out after a random delay, concurrently with the requests.
-        let first = logins[0].history.name.clone();
-        let (ended, is_over) = watch::channel(false);
-        let end = async {
+        let first_session = logins[0].history.name.clone();
+        let (logout_done_tx, logout_done) = watch::channel(false);
+        let logout = async {
             sleep(Duration::from_millis(rng.random_range(0..WORK_MS_MAX * 2))).await;
-            let call =
-                self.end(ending, &user, &first, rng.random_range(0..self.clients.len())).await;
-            ended.send_replace(true);
+            let call = self
+                .end(ending, &user, &first_session, rng.random_range(0..self.clients.len()))
+                .await;
+            logout_done_tx.send_replace(true);
             call
         };
-        let requests = try_join_all(logins.iter_mut().map(|login| login.serve(is_over.clone())));
-        let (call, _) = try_join(end, requests).await?;
+        let requests =
+            try_join_all(logins.iter_mut().map(|login| login.run_requests(logout_done.clone())));
+        let (call, _) = try_join(logout, requests).await?;
 
         let mut calls = 1;
         let mut violations = Vec::new();
         for Login { user: owner, mut history, .. } in logins {
             // A plain logout ends only the first session. The other endings cover all of the user's
             // logins.
-            let is_ended = owner == user && (ending != Ending::Logout || history.name == first);
+            let is_ended =
+                owner == user && (ending != Ending::Logout || history.name == first_session);
             history.ended = is_ended.then_some((ending, call));
             calls += 1 + history.uses.len();
             violations.extend(check_login(&history).violations.iter().map(ToString::to_string));
@@ -167,16 +170,18 @@ impl<'a> Login<'a> {
         let history = LoginHistory { name, kind, ended: None, uses: Vec::new() };
         let nodes = app.redis_nodes.unwrap_or_default();
         let mut rng = StdRng::seed_from_u64(seed);
-        let first = rng.random_range(0..app.clients.len());
-        let redis = RedisCaller::new(nodes, app.tenant, journal, first);
+        let client_index = rng.random_range(0..app.clients.len());
+        let redis = RedisCaller::new(nodes, app.tenant, journal, client_index);
         let family = FamilyId([0; 16]);
         let mut login = Self { app, user, history, rng, redis, family, version: 0 };
 
-        let tenant = app.tenant(first)?;
+        let tenant = app.tenant(client_index)?;
         match kind {
             LoginKind::WebSession => {
-                login.version =
-                    tenant.put_record(login.record().create_only(), CALL_TIMEOUT).await?.version;
+                login.version = tenant
+                    .put_record(login.session_record().create_only(), CALL_TIMEOUT)
+                    .await?
+                    .version;
             }
             LoginKind::Family => {
                 login.family =
@@ -184,7 +189,7 @@ impl<'a> Login<'a> {
             }
             // An attempt with an unknown outcome could still arrive, so retry under a new key.
             LoginKind::RedisSession => {
-                while login.set().await? == ObservedLogin::Unknown {
+                while login.save_redis_session().await? == ObservedLogin::Unknown {
                     login.history.name.push('+');
                 }
             }
@@ -193,7 +198,7 @@ impl<'a> Login<'a> {
     }
 
     /// Simulates requests that read and save the login, and finally reads it through every client.
-    async fn serve(&mut self, mut is_over: watch::Receiver<bool>) -> Result<()> {
+    async fn run_requests(&mut self, mut logout_done: watch::Receiver<bool>) -> Result<()> {
         let clients = self.app.clients.len();
         for request in 1..=REQUESTS_PER_LOGIN {
             let client = self.rng.random_range(0..clients);
@@ -204,14 +209,14 @@ impl<'a> Login<'a> {
             sleep(Duration::from_millis(self.rng.random_range(0..WORK_MS_MAX))).await;
             // Delay the save until after the logout, which the save must not undo.
             if request == REQUESTS_PER_LOGIN || self.rng.random_bool(0.5) {
-                is_over.wait_for(|is_over| *is_over).await?;
+                logout_done.wait_for(|is_over| *is_over).await?;
             }
             if self.history.kind != LoginKind::Family {
                 self.access(Access::Save, client + 1).await?;
             }
         }
 
-        is_over.wait_for(|is_over| *is_over).await?;
+        logout_done.wait_for(|is_over| *is_over).await?;
         for client in 0..clients {
             while self.access(Access::Read, client).await? == ObservedLogin::Unknown {
                 sleep(Duration::from_millis(WORK_MS_MAX)).await;
@@ -239,7 +244,7 @@ impl<'a> Login<'a> {
                 classify_response(tenant.update_record(update, CALL_TIMEOUT).await.map(drop))?
             }
             (LoginKind::WebSession, Access::Save) => {
-                let put = self.record().at_version(self.version);
+                let put = self.session_record().at_version(self.version);
                 classify_response(tenant.put_record(put, CALL_TIMEOUT).await.map(drop))?
             }
             (LoginKind::Family, _) => {
@@ -254,19 +259,19 @@ impl<'a> Login<'a> {
                     None => ObservedLogin::Ended,
                 }
             }
-            (LoginKind::RedisSession, Access::Save) => self.set().await?,
+            (LoginKind::RedisSession, Access::Save) => self.save_redis_session().await?,
         };
 
         self.history.uses.push(LoginUse { call: Call::since(invoked), access, seen });
         Ok(seen)
     }
 
-    fn record(&self) -> NewRecord {
+    fn session_record(&self) -> NewRecord {
         let new = NewRecord::new(RECORD_KIND, digest(&self.history.name));
         new.value("cart").subject(self.user).lifetime(SESSION_LIFETIME)
     }
 
-    async fn set(&mut self) -> Result<ObservedLogin> {
+    async fn save_redis_session(&mut self) -> Result<ObservedLogin> {
         let value = format!(r#"{{"{USER_FIELD}":"{}"}}"#, self.user);
         let lifetime = SESSION_LIFETIME.as_secs().to_string();
         match self.redis.send(&["SET", &self.history.name, &value, "EX", &lifetime]).await? {

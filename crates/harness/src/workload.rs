@@ -67,7 +67,7 @@ pub struct Workload {
     clients: Vec<Client>,
     /// One client per node, which calls only that node. A burst of concurrent refreshes is spread
     /// over all of them.
-    pinned: Vec<Client>,
+    pinned_clients: Vec<Client>,
     tenants: Vec<TenantId>,
     users: Vec<User>,
     recorder: Recorder,
@@ -81,7 +81,7 @@ impl Workload {
     pub fn new(
         plan: Plan,
         clients: Vec<Client>,
-        pinned: Vec<Client>,
+        pinned_clients: Vec<Client>,
         recorder: Recorder,
     ) -> Result<Arc<Self>> {
         let tenants = TENANTS.iter().map(|tenant| TenantId::new(tenant.name));
@@ -95,7 +95,16 @@ impl Workload {
 
         let stampedes = Semaphore::new(CONCURRENT_STAMPEDES_MAX);
         let stop = AtomicBool::new(false);
-        Ok(Arc::new(Self { plan, clients, pinned, tenants, users, recorder, stop, stampedes }))
+        Ok(Arc::new(Self {
+            plan,
+            clients,
+            pinned_clients,
+            tenants,
+            users,
+            recorder,
+            stop,
+            stampedes,
+        }))
     }
 
     /// Creates the tenants and the families. Returns the families of each caller.
@@ -106,37 +115,37 @@ impl Workload {
 
         let mut rng = StdRng::seed_from_u64(self.plan.seed);
         let specs: Vec<(usize, Roots)> = (0..self.plan.families)
-            .map(|n| self.roots(&self.users[n % self.users.len()], &mut rng))
+            .map(|n| self.random_roots(&self.users[n % self.users.len()], &mut rng))
             .collect::<Result<_>>()?;
 
-        let make = |(index, (tenant, roots)): (usize, (usize, Roots))| async move {
+        let create_family = |(index, (tenant, roots)): (usize, (usize, Roots))| async move {
             let client = &self.clients[index % self.clients.len()];
-            let family = self.create(client, tenant, roots).await;
+            let family = self.create_family(client, tenant, roots).await;
             family.with_context(|| format!("family {index} could not be created"))
         };
         let created: Vec<Result<OwnedFamily>> =
             futures::stream::iter(specs.into_iter().enumerate())
-                .map(make)
+                .map(create_family)
                 .buffer_unordered(SETUP_CONCURRENCY)
                 .collect()
                 .await;
 
-        let mut shares: Vec<Vec<OwnedFamily>> =
+        let mut families_by_caller: Vec<Vec<OwnedFamily>> =
             (0..self.plan.callers).map(|_| Vec::new()).collect();
         for (index, family) in created.into_iter().enumerate() {
-            shares[index % self.plan.callers].push(family?);
+            families_by_caller[index % self.plan.callers].push(family?);
         }
-        Ok(shares)
+        Ok(families_by_caller)
     }
 
     /// Runs callers and all other parts until [`Workload::stop`]. Returns the newest token of each
     /// family that its owner considers active.
     pub async fn run(
         self: Arc<Self>,
-        shares: Vec<Vec<OwnedFamily>>,
+        families_by_caller: Vec<Vec<OwnedFamily>>,
     ) -> Result<HashMap<FamilyKey, RefreshToken>> {
         let resource = ResourceServer::new(&self)?;
-        let others = [
+        let background_tasks = [
             tokio::spawn(revoker::run(Arc::clone(&self), resource)),
             tokio::spawn(codes::run(Arc::clone(&self))),
             tokio::spawn(locks::run(Arc::clone(&self))),
@@ -144,17 +153,18 @@ impl Workload {
 
         let spawn_caller =
             |(number, share)| tokio::spawn(Caller::new(Arc::clone(&self), number, share).run());
-        let callers: Vec<_> = shares.into_iter().enumerate().map(spawn_caller).collect();
+        let callers: Vec<_> =
+            families_by_caller.into_iter().enumerate().map(spawn_caller).collect();
 
-        let mut newest = HashMap::new();
+        let mut newest_tokens = HashMap::new();
         for caller in callers {
-            let family = caller.await.context("a caller panicked")?;
-            newest.extend(family.into_iter().map(|family| (family.key, family.token)));
+            let families = caller.await.context("a caller panicked")?;
+            newest_tokens.extend(families.into_iter().map(|family| (family.key, family.token)));
         }
-        for other in others {
-            other.await.context("revoker, codes or locks panicked")?;
+        for task in background_tasks {
+            task.await.context("revoker, codes or locks panicked")?;
         }
-        Ok(newest)
+        Ok(newest_tokens)
     }
 
     /// Ends the run. Callers finish their current scenario.
@@ -168,20 +178,25 @@ impl Workload {
 
     /// Picks a random client and device for a new family of `user`. Returns the index of the user's
     /// tenant, and the roots.
-    fn roots(&self, user: &User, rng: &mut StdRng) -> Result<(usize, Roots)> {
+    fn random_roots(&self, user: &User, rng: &mut StdRng) -> Result<(usize, Roots)> {
         let client = ClientId::new(["web", "mobile", "tv"][rng.random_range(0..3)])?;
         let device = DeviceId::new(["phone", "laptop"][rng.random_range(0..2)])?;
         Ok((user.tenant, Roots { subject: user.subject.clone(), client, device: Some(device) }))
     }
 
     /// Creates a family and records it. After an error, it is unknown whether the family exists.
-    async fn create(&self, client: &Client, tenant: usize, roots: Roots) -> Result<OwnedFamily> {
+    async fn create_family(
+        &self,
+        client: &Client,
+        tenant: usize,
+        roots: Roots,
+    ) -> Result<OwnedFamily> {
         let invoked = self.recorder.invoke();
         let tenant_id = &self.tenants[tenant];
         let (token, position) = calls::create_family(client, tenant_id, &roots).await?;
 
         let key = FamilyKey { tenant: tenant_id.clone(), family: token.family() };
-        self.recorder.created(invoked, key.clone(), roots.clone(), position);
+        self.recorder.record_creation(invoked, key.clone(), roots.clone(), position);
         Ok(OwnedFamily { tenant, key, roots, token, spent: VecDeque::new() })
     }
 }

@@ -106,7 +106,7 @@ pub struct IssuedCertificate {
 pub struct Authority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
-    ends_at: i64,
+    expires_at_unix_s: i64,
 }
 
 impl Authority {
@@ -121,17 +121,17 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         set_validity(&mut params, lifetime);
-        let ends_at = params.not_after.unix_timestamp();
+        let expires_at_unix_s = params.not_after.unix_timestamp();
 
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?.pem();
-        let text = Zeroizing::new(key.serialize_pem());
+        let key_pem = Zeroizing::new(key.serialize_pem());
         let ends_at_unix_ms = expiry_unix_ms(&params);
         let issued =
-            IssuedCertificate { certificate: certificate.clone(), key: text, ends_at_unix_ms };
+            IssuedCertificate { certificate: certificate.clone(), key: key_pem, ends_at_unix_ms };
 
         let issuer = Issuer::new(params, key);
-        Ok((Self { certificate, issuer, ends_at }, issued))
+        Ok((Self { certificate, issuer, expires_at_unix_s }, issued))
     }
 
     /// Loads the authority from its certificate and key files in `dir`.
@@ -143,9 +143,9 @@ impl Authority {
         let ca_path = dir.join(CA_CERTIFICATE_FILE);
         let key_path = dir.join(CA_KEY_FILE);
         let certificate = read(&ca_path)?;
-        let key = read(&key_path)?;
+        let key_pem = read(&key_path)?;
 
-        let key = KeyPair::from_pem(&key);
+        let key = KeyPair::from_pem(&key_pem);
         let key = key.map_err(|error| {
             invalid_file(&key_path, format!("contains no private key: {error}"))
         })?;
@@ -163,17 +163,17 @@ impl Authority {
             ));
         }
 
-        let ends_at = parsed.validity().not_after.timestamp();
-        if ends_at < ASN1Time::now().timestamp() {
-            let ended = parsed.validity().not_after;
+        let expires_at_unix_s = parsed.validity().not_after.timestamp();
+        if expires_at_unix_s < ASN1Time::now().timestamp() {
+            let expired_at = parsed.validity().not_after;
             return Err(invalid_file(
                 &ca_path,
-                format!("expired on {ended}: create a new authority"),
+                format!("expired on {expired_at}: create a new authority"),
             ));
         }
 
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)?;
-        Ok(Self { certificate: certificate.to_string(), issuer, ends_at })
+        Ok(Self { certificate: certificate.to_string(), issuer, expires_at_unix_s })
     }
 
     /// Returns the authority's certificate as PEM text.
@@ -221,8 +221,8 @@ impl Authority {
 
         set_validity(&mut params, lifetime);
         // A certificate must not outlive its authority.
-        if params.not_after.unix_timestamp() > self.ends_at {
-            let excess = self.ends_at - params.not_after.unix_timestamp();
+        if params.not_after.unix_timestamp() > self.expires_at_unix_s {
+            let excess = self.expires_at_unix_s - params.not_after.unix_timestamp();
             params.not_after -= Duration::from_secs(excess.unsigned_abs());
         }
 
@@ -243,7 +243,7 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
     let authority = Authority::read(dir)?;
     let ca_path = dir.join(CA_CERTIFICATE_FILE);
     let now = ASN1Time::now().to_datetime();
-    let revoked = |serial: &[u8], revocation_time| RevokedCertParams {
+    let crl_entry = |serial: &[u8], revocation_time| RevokedCertParams {
         serial_number: SerialNumber::from_slice(serial),
         revocation_time,
         reason_code: None,
@@ -277,7 +277,7 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
         for entry in list.iter_revoked_certificates() {
             let serial = entry.raw_serial();
             let revoked_at = entry.revocation_date.to_datetime();
-            revoked_by_serial.insert(serial.to_vec(), revoked(serial, revoked_at));
+            revoked_by_serial.insert(serial.to_vec(), crl_entry(serial, revoked_at));
         }
     }
 
@@ -294,7 +294,7 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
 
         revoked_by_serial
             .entry(parsed.raw_serial().to_vec())
-            .or_insert_with_key(|serial| revoked(serial, now));
+            .or_insert_with_key(|serial| crl_entry(serial, now));
     }
 
     // Sign the new CRL, and replace the CA file.
@@ -342,27 +342,27 @@ pub fn read_names(path: &Path) -> Result<Vec<String>, PkiError> {
 /// [`PkiError::Exists`] with `advice` if the file exists and must not be replaced, or
 /// [`PkiError::File`].
 pub fn write(path: &Path, text: &str, replace: bool, advice: &'static str) -> Result<(), PkiError> {
-    let failed = |source| PkiError::File { path: path.to_owned(), source };
+    let file_error = |source| PkiError::File { path: path.to_owned(), source };
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     let dir = dir.unwrap_or(Path::new("."));
-    std::fs::create_dir_all(dir).map_err(failed)?;
+    std::fs::create_dir_all(dir).map_err(file_error)?;
 
     // Write and fsync a temporary file, and then rename it into place.
-    let mut file = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
+    let mut file = tempfile::NamedTempFile::new_in(dir).map_err(file_error)?;
     let owner_only = std::fs::Permissions::from_mode(0o600);
-    file.as_file().set_permissions(owner_only).map_err(failed)?;
-    file.write_all(text.as_bytes()).map_err(failed)?;
-    file.as_file().sync_all().map_err(failed)?;
+    file.as_file().set_permissions(owner_only).map_err(file_error)?;
+    file.write_all(text.as_bytes()).map_err(file_error)?;
+    file.as_file().sync_all().map_err(file_error)?;
 
     if replace {
-        return file.persist(path).map(drop).map_err(|error| failed(error.error));
+        return file.persist(path).map(drop).map_err(|error| file_error(error.error));
     }
     match file.persist_noclobber(path) {
         Ok(_) => Ok(()),
         Err(error) if error.error.kind() == io::ErrorKind::AlreadyExists => {
             Err(PkiError::Exists { path: path.to_owned(), advice })
         }
-        Err(error) => Err(failed(error.error)),
+        Err(error) => Err(file_error(error.error)),
     }
 }
 
@@ -396,8 +396,8 @@ fn parse_san(name: &str) -> Result<SanType, PkiError> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         !label.is_empty() && label.len() < 64 && label.chars().all(is_allowed)
     };
-    let plain = name.strip_prefix("*.").unwrap_or(name);
-    if name.len() > 253 || !plain.split('.').all(label) {
+    let without_wildcard = name.strip_prefix("*.").unwrap_or(name);
+    if name.len() > 253 || !without_wildcard.split('.').all(label) {
         return Err(invalid_name());
     }
     Ok(SanType::DnsName(text))
@@ -441,8 +441,11 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
 
         let (_, pem) = parse_x509_pem(leaf.certificate.as_bytes()).unwrap();
-        let ends = pem.parse_x509().unwrap().validity().not_after.timestamp();
-        assert_eq!(ends, authority.ends_at, "the certificate must expire with its authority");
+        let leaf_expiry = pem.parse_x509().unwrap().validity().not_after.timestamp();
+        assert_eq!(
+            leaf_expiry, authority.expires_at_unix_s,
+            "the certificate must expire with its authority"
+        );
 
         // An existing file is overwritten only if `replace` is set.
         assert!(matches!(write(&path, "x", false, ""), Err(PkiError::Exists { .. })));

@@ -171,7 +171,7 @@ pub struct BootstrapOutcome {
 ///
 /// # Errors
 /// Returns a [`BootstrapError`] if the operator has to intervene.
-pub async fn form(
+pub async fn bootstrap_node(
     join_handler: &Arc<JoinHandler>,
     connector: Arc<dyn Connector>,
     resolver: Arc<dyn Resolver>,
@@ -181,8 +181,8 @@ pub async fn form(
     // A node that is already a member ignores the flags, which may contain outdated addresses. It
     // must never report `Phase::Waiting`, because operators are advised that it is safe to empty a
     // waiting node's directory.
-    if let Some(identity) = join_handler.identity().filter(|_| join_handler.formed()) {
-        progress.change(|state| {
+    if let Some(identity) = join_handler.identity().filter(|_| join_handler.is_formed()) {
+        progress.update(|state| {
             (state.phase, state.identity) = (Phase::Recovering, Some(identity));
         });
         return Ok(BootstrapOutcome { identity, first_members: None });
@@ -198,10 +198,10 @@ pub async fn form(
     let join_handler = Arc::clone(join_handler);
 
     // Load the plan of a `cluster init` that a crash may have interrupted.
-    let plan = Arc::clone(&join_handler).plan().await.map_err(BootstrapError::Plan)?;
+    let plan = Arc::clone(&join_handler).read_plan().await.map_err(BootstrapError::Plan)?;
     let identity = join_handler.identity();
     let forming = plan.as_ref().map(|plan| plan.members.clone());
-    progress.change(|state| {
+    progress.update(|state| {
         (state.phase, state.identity, state.forming) = (Phase::Waiting, identity, forming);
     });
 
@@ -302,8 +302,8 @@ impl Bootstrap {
         }
 
         // Step 2: create the cluster id, and store this node's identity.
-        let cluster = self.new_cluster(&self.first_members)?;
-        let identity = self.stamp_own(Identity { cluster, node: 1 }).await?;
+        let cluster = self.new_cluster_id(&self.first_members)?;
+        let identity = self.store_own_identity(Identity { cluster, node: 1 }).await?;
         // An existing cluster may have added this node in the meantime. The node then keeps that
         // identity, and doesn't form a new cluster.
         if identity.cluster != cluster {
@@ -312,7 +312,7 @@ impl Bootstrap {
         self.offer_to_all(identity, &self.first_members).await
     }
 
-    fn new_cluster(&self, first_members: &[String]) -> Result<ClusterId, BootstrapError> {
+    fn new_cluster_id(&self, first_members: &[String]) -> Result<ClusterId, BootstrapError> {
         let random_id = random().map(ClusterId).map_err(BootstrapError::Worker)?;
         Ok(with_members_digest(with_creation_time(random_id, self.clock.wall()), first_members))
     }
@@ -321,9 +321,12 @@ impl Bootstrap {
         self.expect > 0 && self.first_members.first() == Some(&self.join_handler.member().peer_addr)
     }
 
-    fn others<'a>(&self, list: &'a [String]) -> impl Iterator<Item = &'a String> {
+    fn other_addresses<'a>(
+        &self,
+        member_addresses: &'a [String],
+    ) -> impl Iterator<Item = &'a String> {
         let own_address = self.join_handler.member().peer_addr.clone();
-        list.iter().filter(move |address| **address != own_address)
+        member_addresses.iter().filter(move |address| **address != own_address)
     }
 
     /// Makes one attempt to execute an init request. Returns `None` if it can't proceed yet.
@@ -336,12 +339,12 @@ impl Bootstrap {
         }
 
         // Save the plan before the identity, so that the node can resume after a crash.
-        let cluster = self.new_cluster(members)?;
+        let cluster = self.new_cluster_id(members)?;
         let plan = InitPlan { cluster, members: members.to_vec() };
         Arc::clone(&self.join_handler).save_plan(plan).await.map_err(BootstrapError::Plan)?;
         let node = node_id_in_list(members, &self.join_handler.member().peer_addr);
-        let identity = self.stamp_own(Identity { cluster, node }).await?;
-        self.progress.change(|state| state.identity = Some(identity));
+        let identity = self.store_own_identity(Identity { cluster, node }).await?;
+        self.progress.update(|state| state.identity = Some(identity));
 
         // The node accepted another node's offer first, so it joins that cluster instead.
         if identity.cluster != cluster {
@@ -349,7 +352,7 @@ impl Bootstrap {
             return Ok(Some(BootstrapOutcome { identity, first_members: None }));
         }
 
-        self.progress.change(|state| state.forming = Some(members.to_vec()));
+        self.progress.update(|state| state.forming = Some(members.to_vec()));
         self.offer_to_all(identity, members).await.map(Some)
     }
 
@@ -384,13 +387,13 @@ impl Bootstrap {
     /// identity.
     async fn wait_for_first_members(&self) -> Result<Option<Identity>, BootstrapError> {
         loop {
-            let responded = self.probe_others(&self.first_members).await?;
-            if responded == self.others(&self.first_members).count()
+            let response_count = self.probe_others(&self.first_members).await?;
+            if response_count == self.other_addresses(&self.first_members).count()
                 && self.join_handler.foreign_cluster().is_none()
             {
                 return Ok(None);
             }
-            if let Some(identity) = self.poll_for_stamp().await {
+            if let Some(identity) = self.poll_for_identity().await {
                 return Ok(Some(identity));
             }
         }
@@ -400,21 +403,21 @@ impl Bootstrap {
     /// initiator.
     async fn wait_for_identity(&self) -> Result<BootstrapOutcome, BootstrapError> {
         loop {
-            let stamped = tokio::select! {
+            let assigned_identity = tokio::select! {
                 biased;
-                stamped = self.poll_for_stamp() => stamped,
+                stamped = self.poll_for_identity() => stamped,
                 () = self.progress.wait_for_request() => None,
             };
 
-            if let Some(identity) = stamped {
+            if let Some(identity) = assigned_identity {
                 self.progress.refuse_as_superseded(identity);
                 return Ok(BootstrapOutcome { identity, first_members: None });
             }
 
             match self.progress.requested_members() {
                 Some(members) => {
-                    if let Some(formed) = self.try_init(&members).await? {
-                        return Ok(formed);
+                    if let Some(outcome) = self.try_init(&members).await? {
+                        return Ok(outcome);
                     }
                     // Drop a request that came from DNS discovery, so that the next iteration
                     // resolves the names again. The nodes' addresses may have changed.
@@ -428,22 +431,22 @@ impl Bootstrap {
 
     /// Stores `identity` in the data directory, unless it already has one. Returns the stored
     /// identity.
-    async fn stamp_own(&self, identity: Identity) -> Result<Identity, BootstrapError> {
-        let stamped = Arc::clone(&self.join_handler).stamp_initiator(identity).await;
-        stamped.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
+    async fn store_own_identity(&self, identity: Identity) -> Result<Identity, BootstrapError> {
+        let result = Arc::clone(&self.join_handler).stamp_initiator(identity).await;
+        result.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
     }
 
     /// Resolves the names in the flags, and probes the resulting addresses. Once all nodes respond,
     /// the node whose address sorts first starts the bootstrap.
     async fn probe_named_nodes(&self) -> Result<(), BootstrapError> {
         let flags = &self.progress.flags;
-        let found = resolver::resolve_all(self.resolver.as_ref(), &flags.join).await;
-        let listed_count = found.nodes;
-        let is_resolved = found.failures.is_empty();
-        self.progress.change(|state| state.unresolved = found.failures.into_iter().collect());
+        let resolution = resolver::resolve_all(self.resolver.as_ref(), &flags.join).await;
+        let listed_count = resolution.node_count;
+        let is_resolved = resolution.failures.is_empty();
+        self.progress.update(|state| state.unresolved = resolution.failures.into_iter().collect());
 
-        let found: Vec<_> = found.addresses.into_iter().collect();
-        let responses = self.probe_all(&found).await;
+        let addresses: Vec<_> = resolution.addresses.into_iter().collect();
+        let responses = self.probe_all(&addresses).await;
         let own_address = &self.join_handler.member().peer_addr;
         let mut reachable = BTreeSet::from([own_address.clone()]);
         for response in responses.iter().filter_map(|(_, response)| response.as_ref()) {
@@ -475,7 +478,7 @@ impl Bootstrap {
             // Require that the name led to at least one node, possibly this one. Otherwise DNS may
             // be hiding nodes that already exist.
             && (responses.iter().any(|(_, response)| response.is_some())
-                || found.contains(own_address))
+                || addresses.contains(own_address))
         {
             self.progress.request_discovered(reachable.into_iter().collect());
         }
@@ -484,26 +487,32 @@ impl Bootstrap {
 
     /// Waits up to [`PROBE_INTERVAL`] for this node to accept an offer, and returns its new
     /// identity.
-    async fn poll_for_stamp(&self) -> Option<Identity> {
-        timeout(PROBE_INTERVAL, self.join_handler.stamped()).await.ok()
+    async fn poll_for_identity(&self) -> Option<Identity> {
+        timeout(PROBE_INTERVAL, self.join_handler.wait_for_identity()).await.ok()
     }
 
     /// Probes all other nodes once, and returns how many responded. Records any existing cluster in
     /// the join handler.
-    async fn probe_others(&self, list: &[String]) -> Result<usize, BootstrapError> {
-        let mut responded = 0;
-        for response in
-            self.probe_all(list).await.iter().filter_map(|(_, response)| response.as_ref())
+    async fn probe_others(&self, member_addresses: &[String]) -> Result<usize, BootstrapError> {
+        let mut response_count = 0;
+        for response in self
+            .probe_all(member_addresses)
+            .await
+            .iter()
+            .filter_map(|(_, response)| response.as_ref())
         {
-            responded += 1;
+            response_count += 1;
             self.record_existing_cluster(response)?;
         }
-        Ok(responded)
+        Ok(response_count)
     }
 
     /// Probes all other nodes concurrently, and records which of them don't respond.
-    async fn probe_all<'a>(&self, list: &'a [String]) -> Vec<(&'a String, Option<ProbeResponse>)> {
-        let probes = self.others(list).map(|address| async move {
+    async fn probe_all<'a>(
+        &self,
+        member_addresses: &'a [String],
+    ) -> Vec<(&'a String, Option<ProbeResponse>)> {
+        let probes = self.other_addresses(member_addresses).map(|address| async move {
             let response = self.client.probe(address, PROBE_TIMEOUT).await;
             let response = response.inspect_err(
                 |error| tracing::debug!(%error, "a node can't be asked for its cluster yet"),
@@ -514,7 +523,7 @@ impl Bootstrap {
 
         let missing = responses.iter().filter(|(_, response)| response.is_none());
         let missing = missing.map(|(address, _)| (*address).clone()).collect();
-        self.progress.change(|state| state.missing = missing);
+        self.progress.update(|state| state.missing = missing);
         responses
     }
 
@@ -526,16 +535,16 @@ impl Bootstrap {
     ) -> Result<Option<ClusterId>, BootstrapError> {
         // If this node has accepted an offer since the probe, it is expected to be in the member
         // list, and has not lost its disk.
-        let found =
+        let peer_identity =
             response.identity.filter(|_| response.formed && self.join_handler.identity().is_none());
-        let Some(Identity { cluster, .. }) = found else { return Ok(None) };
+        let Some(Identity { cluster, .. }) = peer_identity else { return Ok(None) };
 
         let own_address = &self.join_handler.member().peer_addr;
         // Trust the member list only if the probed node knows a leader. Otherwise that node may
         // have been removed, and its list may be out of date.
-        let remembered =
+        let own_entry =
             response.view.members.iter().find(|(_, member)| member.peer_addr == *own_address);
-        match remembered.filter(|_| response.view.leader.is_some()) {
+        match own_entry.filter(|_| response.view.leader.is_some()) {
             Some((node, _)) => {
                 let node = *node;
                 let address = own_address.clone();
@@ -552,7 +561,7 @@ impl Bootstrap {
 
         let own_address = &self.join_handler.member().peer_addr;
         let at = &response.member.peer_addr;
-        self.progress.change(|state| state.foreign = Some((cluster, at.clone())));
+        self.progress.update(|state| state.foreign = Some((cluster, at.clone())));
         if self.join_handler.record_foreign_cluster(cluster, at) {
             tracing::info!(
                 %cluster,
@@ -569,14 +578,14 @@ impl Bootstrap {
     async fn offer_to_all(
         &self,
         identity: Identity,
-        list: &[String],
+        member_addresses: &[String],
     ) -> Result<BootstrapOutcome, BootstrapError> {
         let mut members = BTreeMap::from([(identity.node, self.join_handler.member().clone())]);
-        for address in self.others(list) {
-            let node = node_id_in_list(list, address);
+        for address in self.other_addresses(member_addresses) {
+            let node = node_id_in_list(member_addresses, address);
             let offered = Identity { cluster: identity.cluster, node };
             let member = loop {
-                match self.offer(offered, address, list).await {
+                match self.send_offer(offered, address, member_addresses).await {
                     Ok(Some(member)) => break member,
                     Ok(None) => {}
                     // During `cluster init` the node keeps running, so that the operator can read
@@ -589,7 +598,7 @@ impl Bootstrap {
                 sleep(PROBE_INTERVAL).await;
             };
 
-            self.progress.change(|state| state.missing.retain(|missing| missing != address));
+            self.progress.update(|state| state.missing.retain(|missing| missing != address));
             members.insert(node, member);
         }
         Ok(BootstrapOutcome { identity, first_members: Some(members) })
@@ -602,18 +611,18 @@ impl Bootstrap {
 
     /// Offers the identity `offered` to the node at `address`. Returns that node's addresses if it
     /// accepts, or `None` if it is unreachable or asks for a retry.
-    async fn offer(
+    async fn send_offer(
         &self,
         offered: Identity,
         address: &str,
-        list: &[String],
+        member_addresses: &[String],
     ) -> Result<Option<Member>, BootstrapError> {
         let response = match self.client.probe(address, PROBE_TIMEOUT).await {
             Ok(response) => response,
             Err(error) => {
                 // Debug level is enough, because the startup status lists the unreachable nodes.
                 tracing::debug!(%error, "one of the first members does not answer yet");
-                self.progress.change(|state| state.missing = vec![address.to_owned()]);
+                self.progress.update(|state| state.missing = vec![address.to_owned()]);
                 return Ok(None);
             }
         };
@@ -628,7 +637,7 @@ impl Bootstrap {
         }
 
         let offer = Offer {
-            purpose: Purpose::Bootstrap { expected: list.to_vec() },
+            purpose: Purpose::Bootstrap { expected: member_addresses.to_vec() },
             identity: offered,
             caller: self.join_handler.member().peer_addr.clone(),
             address: address.to_owned(),
@@ -657,8 +666,8 @@ impl Bootstrap {
 }
 
 /// Returns the node id for `address`: its one-based index in the list.
-fn node_id_in_list(list: &[String], address: &str) -> NodeId {
-    list.iter().take_while(|listed| *listed != address).count() as NodeId + 1
+fn node_id_in_list(member_addresses: &[String], address: &str) -> NodeId {
+    member_addresses.iter().take_while(|listed| *listed != address).count() as NodeId + 1
 }
 
 /// Returns the join addresses, sorted and deduplicated.
@@ -707,9 +716,9 @@ fn first_members(flags: &Flags, own_address: &str) -> Result<Vec<String>, Bootst
 /// Returns why the node at `address` can't be an initial member: it already has an identity, or
 /// advertises a different address. Returns `None` if the node is eligible.
 fn ineligibility_reason(address: &str, response: &ProbeResponse) -> Option<String> {
-    let own_address = &response.member.peer_addr;
-    if own_address != address {
-        return Some(format!("the node at {address} advertises {own_address}: use that address"));
+    let advertised = &response.member.peer_addr;
+    if advertised != address {
+        return Some(format!("the node at {address} advertises {advertised}: use that address"));
     }
     let Identity { cluster, node } = response.identity?;
     Some(format!(

@@ -198,7 +198,7 @@ impl NodeConfig {
     ///   heartbeats. Otherwise the few nodes that still receive them would never vote for another
     ///   candidate. While a majority can elect a leader, no node needs these heartbeats, and log
     ///   replication continues without them.
-    pub(crate) fn openraft(&self, cluster: String) -> openraft::Config {
+    pub(crate) fn to_openraft_config(&self, cluster: String) -> openraft::Config {
         let slowdown = if Fault::LateElection.is_planted() { 20 } else { 1 };
         openraft::Config {
             cluster_name: cluster,

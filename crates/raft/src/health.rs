@@ -81,7 +81,7 @@ impl HealthMonitor {
 
     /// Sets the callback that encodes the server's description of this node. Only the first call
     /// has an effect.
-    pub(crate) fn describe_with(&self, describe: DescribeNode) {
+    pub(crate) fn set_describe_callback(&self, describe: DescribeNode) {
         let _ = self.describe.set(describe);
     }
 
@@ -93,7 +93,7 @@ impl HealthMonitor {
     /// Returns this node's problems, including those of the server layer.
     fn own_troubles(&self) -> Vec<Trouble> {
         let mut troubles = self.server_troubles.lock().clone();
-        troubles.extend(self.replica.yielded().trouble());
+        troubles.extend(self.replica.yield_state().trouble());
         troubles.extend(self.other_clusters.lock().clone());
         troubles.extend(self.space.low_space_problem());
         troubles.extend(self.stalls.trouble());

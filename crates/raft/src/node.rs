@@ -101,9 +101,9 @@ struct Parts {
 struct NodeResources {
     tasks: Vec<JoinHandle<()>>,
     /// Stops the peer server when a value is sent, or when the sender is dropped.
-    server: oneshot::Sender<()>,
+    server_shutdown: oneshot::Sender<()>,
     checkpointer: jeton_storage::state::Checkpointer,
-    watch: Option<Arc<crate::store::apply_watch::ApplyWatchdog>>,
+    apply_watchdog: Option<Arc<crate::store::apply_watch::ApplyWatchdog>>,
     data_dir: Arc<jeton_storage::data_dir::DataDir>,
 }
 
@@ -178,9 +178,9 @@ impl StartingNode {
     /// [`StartError`] contains the reason and, where possible, the remedy.
     pub fn started(mut self) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(async move {
-            let started = (&mut self.task.0).await;
+            let task_result = (&mut self.task.0).await;
             let (parts, resources) =
-                started.map_err(|join| StartError::Consensus(join.to_string()))??;
+                task_result.map_err(|join| StartError::Consensus(join.to_string()))??;
             let resources = Mutex::new(Some(resources));
             let runtime = self.runtime;
             Ok(Node { inner: Arc::new(Inner { parts, resources, runtime }) })
@@ -327,7 +327,7 @@ impl Node {
     /// # Errors
     /// [`ReadError`] if no leader responds before the deadline.
     pub fn time(&self, deadline: Instant) -> BoxFuture<'_, Result<UnixMs, ReadError>> {
-        Box::pin(self.inner.parts.reads.time(deadline))
+        Box::pin(self.inner.parts.reads.cluster_time(deadline))
     }
 
     /// Runs `read` on a consistent view of the state. No entries can be applied meanwhile, so read
@@ -393,7 +393,7 @@ impl Node {
     /// and the older cluster has none. In those cases the older cluster may be the unwanted one.
     #[must_use]
     pub fn duplicate_cluster_reason(&self) -> Option<String> {
-        self.inner.parts.replica.yielded().trouble().map(|trouble| trouble.description)
+        self.inner.parts.replica.yield_state().trouble().map(|trouble| trouble.description)
     }
 
     /// Replaces the list of problems that the server layer has detected. They appear in
@@ -412,7 +412,7 @@ impl Node {
     /// with [`Node::query_leader`].
     #[must_use]
     pub fn lags(&self) -> bool {
-        self.inner.parts.reads.lags()
+        self.inner.parts.reads.is_lagging()
     }
 
     /// Returns whether this node has recently received commands for any tenant other than `tenant`.
@@ -467,7 +467,7 @@ impl Node {
     pub fn set_relay_handler(&self, relay_handler: Box<dyn RelayHandler>) {
         let parts = &self.inner.parts;
         let handler = Arc::clone(parts.relay.get_or_init(|| relay_handler.into()));
-        parts.monitor.describe_with(Box::new(move |status| handler.report(status)));
+        parts.monitor.set_describe_callback(Box::new(move |status| handler.report(status)));
     }
 
     /// Waits until a quorum has confirmed a leader, and this node has applied everything committed
@@ -487,8 +487,10 @@ impl Node {
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<(NodeId, Member)>> {
         // A stopping node queries no members, so it reports all of them as pending.
-        let all = |parts: &Parts| parts.replica.leadership().members.as_ref().clone();
-        self.on_runtime(all, async move |parts| parts.reads.wait_for_all(position, deadline).await)
+        let all_members = |parts: &Parts| parts.replica.leadership().members.as_ref().clone();
+        self.on_runtime(all_members, async move |parts| {
+            parts.reads.wait_for_all(position, deadline).await
+        })
     }
 
     /// Adds the empty node at `member.peer_addr` as a learner, and returns its id. Must be called
@@ -501,7 +503,7 @@ impl Node {
         member: Member,
         deadline: Instant,
     ) -> BoxFuture<'_, MembersResult<NodeId>> {
-        self.on_runtime(timed_out, async move |parts| {
+        self.on_runtime(timeout_error, async move |parts| {
             parts.membership.invite(member, false, deadline).await
         })
     }
@@ -516,7 +518,7 @@ impl Node {
         member: Member,
         deadline: Instant,
     ) -> BoxFuture<'_, MembersResult<NodeId>> {
-        self.on_runtime(timed_out, async move |parts| {
+        self.on_runtime(timeout_error, async move |parts| {
             parts.membership.invite(member, true, deadline).await
         })
     }
@@ -526,7 +528,7 @@ impl Node {
     /// # Errors
     /// Returns a [`MembersError`], for example if the learner is unknown or lags too far.
     pub fn promote(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
-        self.on_runtime(timed_out, async move |parts| {
+        self.on_runtime(timeout_error, async move |parts| {
             parts.membership.promote(node, deadline).await
         })
     }
@@ -536,7 +538,9 @@ impl Node {
     /// # Errors
     /// Returns a [`MembersError`], for example if the remaining voters would have no quorum.
     pub fn remove(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
-        self.on_runtime(timed_out, async move |parts| parts.membership.remove(node, deadline).await)
+        self.on_runtime(timeout_error, async move |parts| {
+            parts.membership.remove(node, deadline).await
+        })
     }
 
     /// Returns the best voter to transfer leadership to. Must be called on the leader.
@@ -544,7 +548,7 @@ impl Node {
     /// # Errors
     /// Fails if this node is not the leader, or no voter is eligible.
     pub fn transfer_target(&self) -> BoxFuture<'_, MembersResult<NodeId>> {
-        self.on_runtime(timed_out, async move |parts| parts.transfer.transfer_target().await)
+        self.on_runtime(timeout_error, async move |parts| parts.transfer.transfer_target().await)
     }
 
     /// Transfers leadership to the voter `to`, and waits until that voter leads. Automatic moves to
@@ -557,7 +561,7 @@ impl Node {
         to: NodeId,
         deadline: Instant,
     ) -> BoxFuture<'_, MembersResult<()>> {
-        self.on_runtime(timed_out, async move |parts| {
+        self.on_runtime(timeout_error, async move |parts| {
             parts.transfer.choose_leader(to, deadline).await
         })
     }
@@ -568,7 +572,7 @@ impl Node {
     /// # Errors
     /// Returns a [`MembersError`], for example if there is no jump to revert.
     pub fn set_clock_back(&self, deadline: Instant) -> BoxFuture<'_, MembersResult<DurationMs>> {
-        let work = self.on_runtime(timed_out, async |parts| {
+        let work = self.on_runtime(timeout_error, async |parts| {
             clock_jumps::set_clock_back(&parts.replica, &parts.writes).await
         });
         Box::pin(async move { tokio::time::timeout_at(deadline, work).await? })
@@ -579,7 +583,7 @@ impl Node {
     /// # Errors
     /// Fails on a disk error, or if the node is stopping.
     pub fn checkpoint(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        self.on_runtime(stopping, async |parts| {
+        self.on_runtime(stopping_error, async |parts| {
             parts.replica.machine().checkpoint().await.map(drop)
         })
     }
@@ -589,7 +593,7 @@ impl Node {
     /// # Errors
     /// Fails on a disk error, or if the node is stopping.
     pub fn rebase(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        self.on_runtime(stopping, async |parts| parts.compaction.rebase().await)
+        self.on_runtime(stopping_error, async |parts| parts.compaction.rebase().await)
     }
 
     /// Compacts like [`Node::rebase`], and also deletes the files with older rows and entries.
@@ -597,7 +601,7 @@ impl Node {
     /// # Errors
     /// Fails on a disk error, or if the node is stopping.
     pub fn rebase_and_forget(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        self.on_runtime(stopping, async |parts| parts.compaction.rebase_and_forget().await)
+        self.on_runtime(stopping_error, async |parts| parts.compaction.rebase_and_forget().await)
     }
 
     /// Creates a backup of this node's applied state. If `encrypt` is set and the node has a key,
@@ -607,7 +611,9 @@ impl Node {
     /// Fails on a disk error, or if the state changed too much while the base file was built. A
     /// retry may succeed in the second case.
     pub fn backup(&self, encrypt: bool) -> BoxFuture<'_, std::io::Result<Backup>> {
-        self.on_runtime(stopping, async move |parts| backup::create(&parts.replica, encrypt).await)
+        self.on_runtime(stopping_error, async move |parts| {
+            backup::create(&parts.replica, encrypt).await
+        })
     }
 
     /// Stops the node gracefully: refuses new commands, finishes the commands already proposed,
@@ -623,23 +629,23 @@ impl Node {
     /// `fallback`.
     fn on_runtime<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
-        stopped: fn(&Parts) -> T,
+        fallback: fn(&Parts) -> T,
         work: impl FnOnce(Arc<Parts>) -> F,
     ) -> BoxFuture<'_, T> {
         // Box the future, so that `spawn` is monomorphized only once per result type.
         let work: BoxFuture<'static, T> = Box::pin(work(Arc::clone(&self.inner.parts)));
         Box::pin(async move {
             let result = self.inner.runtime.handle.spawn(work).await;
-            result.unwrap_or_else(|_| stopped(&self.inner.parts))
+            result.unwrap_or_else(|_| fallback(&self.inner.parts))
         })
     }
 }
 
-fn timed_out<T>(_: &Parts) -> MembersResult<T> {
+fn timeout_error<T>(_: &Parts) -> MembersResult<T> {
     Err(MembersError::DeadlineExceeded)
 }
 
-fn stopping<T>(_: &Parts) -> std::io::Result<T> {
+fn stopping_error<T>(_: &Parts) -> std::io::Result<T> {
     Err(std::io::Error::other("the node is stopping"))
 }
 
@@ -658,14 +664,14 @@ async fn stop(parts: &Parts, resources: NodeResources) {
     }
     reads.close();
     // Sending fails only if the peer server has already stopped.
-    let _ = resources.server.send(());
+    let _ = resources.server_shutdown.send(());
     for task in &resources.tasks {
         task.abort();
     }
     writes.close();
 
-    let last = replica.machine().checkpoint().await;
-    if let Err(error) = last {
+    let checkpoint_result = replica.machine().checkpoint().await;
+    if let Err(error) = checkpoint_result {
         tracing::warn!(%error, "the last checkpoint failed: the next start replays the log");
     }
 
@@ -673,10 +679,10 @@ async fn stop(parts: &Parts, resources: NodeResources) {
     let log = replica.log().clone();
     let checkpointer = resources.checkpointer;
     let data_dir = resources.data_dir;
-    let watch = resources.watch;
+    let apply_watchdog = resources.apply_watchdog;
     let state = replica.state().clone();
-    let closed = worker::run("jeton-stop", move || {
-        if let Some(watch) = watch {
+    let close_storage = worker::run("jeton-stop", move || {
+        if let Some(watch) = apply_watchdog {
             watch.close();
         }
         drop(checkpointer);
@@ -684,7 +690,7 @@ async fn stop(parts: &Parts, resources: NodeResources) {
         log.shutdown();
         data_dir.release();
     });
-    if let Err(error) = closed.await {
+    if let Err(error) = close_storage.await {
         tracing::warn!(%error, "the storage did not stop cleanly");
     }
 }

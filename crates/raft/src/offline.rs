@@ -56,7 +56,7 @@ pub use jeton_storage::encrypted_backup::Passphrase;
 pub use jeton_storage::encryption::OperatorKeys;
 
 pub use file::BackupDownload;
-pub(crate) use file::{Secret, Writer};
+pub(crate) use file::{BackupWriter, Secret};
 pub use pipe::BackupPipe;
 pub use recover::{RecoveryReport, recover};
 
@@ -223,28 +223,28 @@ pub fn with_keys<T>(
 ) -> Result<T, OfflineError> {
     // Encryption is required: try the current key, and then the earlier keys.
     if passphrase.is_none() && keys.required {
-        let mut opened = open(keys.current.as_deref());
+        let mut result = open(keys.current.as_deref());
         for key in &keys.earlier {
-            if opened.as_ref().is_err_and(OfflineError::is_wrong_passphrase) {
-                opened = open(Some(key));
+            if result.as_ref().is_err_and(OfflineError::is_wrong_passphrase) {
+                result = open(Some(key));
             }
         }
-        return opened.map_err(|error| match error {
+        return result.map_err(|error| match error {
             OfflineError::NotEncrypted(file) => EncryptionError::Required { file }.into(),
             other => other,
         });
     }
 
     // Try the passphrase, or plaintext. The keys are tried only if no passphrase was given.
-    let mut opened = open(passphrase);
+    let mut result = open(passphrase);
     for key in keys.all().filter(|_| passphrase.is_none()) {
-        opened = match opened {
+        result = match result {
             Err(OfflineError::Encrypted { .. }) => open(Some(key)),
             Err(error) if error.is_wrong_passphrase() => open(Some(key)),
             other => return other,
         };
     }
-    opened
+    result
 }
 
 /// Reads a whole backup, and verifies its checksums, rows, row count and digest.
@@ -255,12 +255,12 @@ pub fn verify(
     file: &Path,
     passphrase: Option<&Passphrase>,
 ) -> Result<VerifiedBackup, OfflineError> {
-    read_all(&BackupInput::open(&RealDisk, file, passphrase)?)
+    read_and_verify(&BackupInput::open(&RealDisk, file, passphrase)?)
 }
 
 /// Reads all rows of a backup, and checks their number and their digest.
-fn read_all(source: &BackupInput) -> Result<VerifiedBackup, OfflineError> {
-    let mut reader = source.read()?;
+fn read_and_verify(source: &BackupInput) -> Result<VerifiedBackup, OfflineError> {
+    let mut reader = source.open_reader()?;
     let header = Header::decode(&reader.marker().opaque).map_err(OfflineError::Header)?;
 
     let mut survey = Survey::default();
@@ -306,11 +306,11 @@ impl TenantRecords {
         tenant: &TenantId,
     ) -> Result<Self, OfflineError> {
         let source = BackupInput::open(&RealDisk, file, passphrase)?;
-        let backup = read_all(&source)?;
+        let backup = read_and_verify(&source)?;
         if !backup.survey.tenants.contains(tenant) {
             return Err(RestoreError::NoTenant(tenant.clone()).into());
         }
-        Ok(Self { backup, tenant: tenant.clone(), reader: source.read()? })
+        Ok(Self { backup, tenant: tenant.clone(), reader: source.open_reader()? })
     }
 
     /// Returns the next page of records, which may be empty, or `None` at the end.
@@ -376,16 +376,16 @@ pub fn restore(
     restore: &Restore,
 ) -> Result<RestoreReport, OfflineError> {
     let source = BackupInput::open(&RealDisk, file, passphrase)?;
-    restore_on(&Target::default(), &source, restore, &SystemClock)
+    restore_to_target(&RestoreTarget::default(), &source, restore, &SystemClock)
 }
 
 /// The disk and log options for the restored directory.
-struct Target {
+struct RestoreTarget {
     disk: Arc<dyn Disk>,
     log: LogOptions,
 }
 
-impl Default for Target {
+impl Default for RestoreTarget {
     fn default() -> Self {
         // Nothing else writes to the log meanwhile, so it needs no threads.
         let log = LogOptions { inline: true, ..LogOptions::default() };
@@ -394,13 +394,13 @@ impl Default for Target {
 }
 
 /// Restores a backup with the given disk and clock, which tests replace.
-fn restore_on(
-    target: &Target,
+fn restore_to_target(
+    target: &RestoreTarget,
     source: &BackupInput,
     restore: &Restore,
     clock: &dyn Clock,
 ) -> Result<RestoreReport, OfflineError> {
-    let verified = read_all(source)?;
+    let verified = read_and_verify(source)?;
     let now = clock.wall();
     let plan = Plan {
         // A base derived from the clock puts new positions above all that were ever issued.
@@ -420,7 +420,7 @@ fn restore_on(
     let cluster = ClusterId(random()?);
     dir.stamp(cluster, FIRST_NODE_ID)?;
     let disk = encryption::open(&dir, &restore.encryption_keys, &random::random)?;
-    let target = &Target { disk, log: target.log.clone() };
+    let target = &RestoreTarget { disk, log: target.log.clone() };
 
     let log_dir = restore.data_dir.join("log");
     let state_dir = restore.data_dir.join("state");
@@ -436,7 +436,7 @@ fn restore_on(
 
 /// Writes the restored state into `dir`. Returns the position of the restore.
 fn write_state(
-    target: &Target,
+    target: &RestoreTarget,
     source: &BackupInput,
     dir: &Path,
     restore: &Restore,
@@ -456,8 +456,8 @@ fn write_state(
     let mut meta = verified.header.meta.clone();
     meta.rows = verified.survey.digest;
 
-    let marker = |meta, level, index| {
-        let (rows, form) = MarkerForm::restored(
+    let build_marker = |meta, level, index| {
+        let (rows, form) = MarkerForm::for_restored_state(
             meta,
             level,
             log_id(RESTORE_TERM, FIRST_NODE_ID, index),
@@ -468,8 +468,8 @@ fn write_state(
 
     // Install the backup's rows like a snapshot from a peer.
     let incoming = state.incoming_path(BACKUP_ROWS_INDEX);
-    let rows_marker = marker(meta, verified.survey.level, BACKUP_ROWS_INDEX);
-    convert_backup_to_base(disk.as_ref(), source.read()?, &incoming, &rows_marker)
+    let rows_marker = build_marker(meta, verified.survey.level, BACKUP_ROWS_INDEX);
+    convert_backup_to_base(disk.as_ref(), source.open_reader()?, &incoming, &rows_marker)
         .map_err(OfflineError::State)?;
     state.install(&incoming).map_err(OfflineError::State)?;
 
@@ -478,7 +478,7 @@ fn write_state(
     let meta = backup::restore(&mut changes, &verified.header, &verified.survey, plan)?;
     let position = meta.position;
     let level = level::in_force(&changes).map_err(RestoreError::from)?;
-    changes.commit(marker(meta, level, RESTORE_MARK_INDEX));
+    changes.commit(build_marker(meta, level, RESTORE_MARK_INDEX));
 
     // A checkpoint normally waits for the log's fsync, but there is no log yet.
     state.checkpoint(&|_| Ok(())).map_err(OfflineError::State)?;
@@ -487,16 +487,20 @@ fn write_state(
 }
 
 /// Creates an empty log that starts after the restore, with a committed vote for node 1.
-fn write_log(target: &Target, parts: &NodeDirs<'_>) -> Result<(), OfflineError> {
-    let (log, _) = RaftLog::open(Arc::clone(&target.disk), parts.log, target.log.clone())?;
-    parts.claim(&log, Incarnation(random()?))?;
+fn write_log(target: &RestoreTarget, node_dirs: &NodeDirs<'_>) -> Result<(), OfflineError> {
+    let (log, _) = RaftLog::open(Arc::clone(&target.disk), node_dirs.log, target.log.clone())?;
+    node_dirs.claim(&log, Incarnation(random()?))?;
 
-    let (done, completions) = mpsc::channel();
-    let purged = done.clone();
-    let last = encode_log_id(&log_id(RESTORE_TERM, FIRST_NODE_ID, RESTORE_MARK_INDEX));
-    log.purge(RESTORE_MARK_INDEX, last, Box::new(move |saved| drop(purged.send(saved))));
+    let (vote_done, completions) = mpsc::channel();
+    let purge_done = vote_done.clone();
+    let last_purged_id = encode_log_id(&log_id(RESTORE_TERM, FIRST_NODE_ID, RESTORE_MARK_INDEX));
+    log.purge(
+        RESTORE_MARK_INDEX,
+        last_purged_id,
+        Box::new(move |saved| drop(purge_done.send(saved))),
+    );
     let vote = encode_vote(&Vote::new_committed(RESTORE_TERM, FIRST_NODE_ID));
-    log.save_vote(vote, Box::new(move |saved| drop(done.send(saved))));
+    log.save_vote(vote, Box::new(move |saved| drop(vote_done.send(saved))));
 
     // Wait until both the purge and the vote are durable.
     for _ in 0..2 {

@@ -40,7 +40,7 @@ const BOUNDED_REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval at which a node checks its readiness with a linearizable read. The check is skipped if
 /// a client's read has just shown that the node is ready.
-const READINESS_PROOF_INTERVAL: Duration = Duration::from_millis(500);
+const READINESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How fresh a read must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub(crate) struct ConfirmedRound {
     pub(crate) sent: Instant,
     /// Whether the leader itself, rather than a follower, contacted the quorum. Only that shows
     /// that the leader can commit writes.
-    pub(crate) is_proof: bool,
+    pub(crate) leader_reached_quorum: bool,
 }
 
 /// Makes reads wait until this node's state is fresh enough for them. Tracks the reads that wait
@@ -87,16 +87,16 @@ pub(crate) struct Reads {
     confirmed_at: Mutex<Option<Instant>>,
     /// When this node was last known to be ready: the send time of the newest read-index round in
     /// which the leader reached a quorum, and whose index this node has applied.
-    proven_at: Mutex<Option<Instant>>,
+    last_ready_at: Mutex<Option<Instant>>,
     /// When this follower last failed to confirm the leader with a quorum by itself.
-    count_failed_at: Mutex<Option<Instant>>,
+    vote_count_failed_at: Mutex<Option<Instant>>,
     /// The newest confirmed round whose index this node has applied.
     last_applied_round: Mutex<Option<ConfirmedRound>>,
     /// The time of the last bounded-staleness read.
     last_bounded_read: Mutex<Option<Instant>>,
     refresh_wakeup: Notify,
     /// Whether this node reaches its leader, but can't apply the log fast enough.
-    lags: AtomicBool,
+    is_lagging: AtomicBool,
     /// Number of successful read-index rounds since this node started.
     rounds: AtomicU64,
 }
@@ -116,18 +116,18 @@ impl Reads {
             pending: Mutex::default(),
             read_queued: Notify::new(),
             confirmed_at: Mutex::default(),
-            proven_at: Mutex::default(),
-            count_failed_at: Mutex::default(),
+            last_ready_at: Mutex::default(),
+            vote_count_failed_at: Mutex::default(),
             last_applied_round: Mutex::default(),
             last_bounded_read: Mutex::default(),
             refresh_wakeup: Notify::new(),
-            lags: AtomicBool::default(),
+            is_lagging: AtomicBool::default(),
             rounds: AtomicU64::default(),
         })
     }
 
     /// Returns the cluster time as the leader reports it, without waiting to apply any entry.
-    pub(crate) async fn time(&self, deadline: Instant) -> Result<UnixMs, ReadError> {
+    pub(crate) async fn cluster_time(&self, deadline: Instant) -> Result<UnixMs, ReadError> {
         if let Some(why) = self.replica.not_serving_reason() {
             return Err(ReadError::NotServing { why });
         }
@@ -141,14 +141,14 @@ impl Reads {
         deadline: Instant,
     ) -> Result<ReadPoint, ReadError> {
         let ConfirmedRound { index, sent, .. } = self.confirmed_round(deadline).await?;
-        Ok(self.point(index.stamp, Some(sent.elapsed())))
+        Ok(self.current_read_point(index.stamp, Some(sent.elapsed())))
     }
 
     /// Waits until this node can serve a linearizable read for which the leader itself has reached
     /// a quorum. Success shows that this node is ready.
     pub(crate) async fn prove_readiness(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
-        let round = self.applied_round(VoteCounter::Leader, deadline).await?;
-        Ok(self.point(round.index.stamp, Some(round.sent.elapsed())))
+        let round = self.confirm_and_wait_applied(VoteCounter::Leader, deadline).await?;
+        Ok(self.current_read_point(round.index.stamp, Some(round.sent.elapsed())))
     }
 
     /// Obtains a read index that a quorum confirms after this call began, and waits until this node
@@ -157,10 +157,10 @@ impl Reads {
         &self,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
-        self.applied_round(VoteCounter::Reader, deadline).await
+        self.confirm_and_wait_applied(VoteCounter::Reader, deadline).await
     }
 
-    async fn applied_round(
+    async fn confirm_and_wait_applied(
         &self,
         counter: VoteCounter,
         deadline: Instant,
@@ -169,7 +169,11 @@ impl Reads {
             let index = self.replica.applied_index();
             let stamp = self.replica.machine_clock();
             let index = ConfirmedIndex { index, term: 0, stamp };
-            return Ok(ConfirmedRound { index, sent: Instant::now(), is_proof: false });
+            return Ok(ConfirmedRound {
+                index,
+                sent: Instant::now(),
+                leader_reached_quorum: false,
+            });
         }
 
         let confirmed = self.new_round(counter, deadline).await?;
@@ -183,14 +187,14 @@ impl Reads {
         loop {
             self.refresh_wakeup.notified().await;
             while self.has_recent_bounded_read(Instant::now()) {
-                let next = Instant::now() + BOUNDED_REFRESH_INTERVAL;
-                let deadline = next + self.replica.distances().call_latency() * 2;
+                let next_refresh_at = Instant::now() + BOUNDED_REFRESH_INTERVAL;
+                let deadline = next_refresh_at + self.replica.distances().call_latency() * 2;
                 // Ignore other errors: without a quorum the data becomes staler, and each read
                 // reports how stale it is.
                 if let Err(ReadError::Shutdown) = self.confirmed_round(deadline).await {
                     return;
                 }
-                tokio::time::sleep_until(next).await;
+                tokio::time::sleep_until(next_refresh_at).await;
             }
         }
     }
@@ -226,9 +230,9 @@ impl Reads {
         let index = ConfirmedIndex { index, term: 0, stamp: UnixMs(0) };
         self.wait_applied(index, deadline).await?;
 
-        let reached = *self.last_applied_round.lock();
+        let last_round = *self.last_applied_round.lock();
         let estimate = self.replica.stamps().estimate().unwrap_or_default();
-        Ok(self.point(estimate, reached.map(|last| last.sent.elapsed())))
+        Ok(self.current_read_point(estimate, last_round.map(|last| last.sent.elapsed())))
     }
 
     async fn bounded_point(
@@ -238,11 +242,13 @@ impl Reads {
     ) -> Result<ReadPoint, ReadError> {
         self.record_bounded_read(Instant::now());
 
-        let reached = *self.last_applied_round.lock();
-        if let Some(reached) = reached
-            && reached.sent.elapsed() <= age_max
+        let last_round = *self.last_applied_round.lock();
+        if let Some(last_round) = last_round
+            && last_round.sent.elapsed() <= age_max
         {
-            return Ok(self.point(reached.index.stamp, Some(reached.sent.elapsed())));
+            return Ok(
+                self.current_read_point(last_round.index.stamp, Some(last_round.sent.elapsed()))
+            );
         }
 
         // The data may be too stale, so make a linearizable read, which satisfies any bound.
@@ -252,16 +258,16 @@ impl Reads {
     /// Returns whether this node has been ready before, but has passed no readiness check within
     /// the readiness timeout.
     pub(crate) fn has_lost_readiness(&self) -> bool {
-        let (proven, _) = self.last_proof();
-        proven.is_some_and(|at| at.elapsed() >= self.replica.config().timers.readiness_timeout())
+        let (ready_at, _) = self.readiness_times();
+        ready_at.is_some_and(|at| at.elapsed() >= self.replica.config().timers.readiness_timeout())
     }
 
     /// Checks this node's readiness periodically, with a linearizable read that the leader
     /// confirms. A check doesn't wait for earlier checks to finish, so the age of the last
     /// successful check measures the node's lag, not the retry interval.
-    pub(crate) async fn run_proofs(self: &Arc<Self>) {
+    pub(crate) async fn run_readiness_checks(self: &Arc<Self>) {
         let mut in_flight = JoinSet::new();
-        let mut ticks = tokio::time::interval(READINESS_PROOF_INTERVAL);
+        let mut ticks = tokio::time::interval(READINESS_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
@@ -269,8 +275,8 @@ impl Reads {
             while in_flight.try_join_next().is_some() {}
 
             self.update_lag();
-            let (proven, _) = self.last_proof();
-            if proven.is_some_and(|at| at.elapsed() < READINESS_PROOF_INTERVAL) {
+            let (ready_at, _) = self.readiness_times();
+            if ready_at.is_some_and(|at| at.elapsed() < READINESS_CHECK_INTERVAL) {
                 continue;
             }
 
@@ -296,15 +302,16 @@ impl Reads {
         }
 
         let mut applied = self.replica.progress().applied.subscribe();
-        let reached = applied.wait_for(|now| self.replica.progress().has_reached(target, *now));
-        match tokio::time::timeout_at(deadline, reached).await {
+        let wait_for_target = applied
+            .wait_for(|applied_index| self.replica.progress().has_reached(target, *applied_index));
+        match tokio::time::timeout_at(deadline, wait_for_target).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ReadError::Shutdown),
             Err(_) => Err(ReadError::DeadlineExceeded { why: "this node lags behind" }),
         }
     }
 
-    fn point(&self, stamp: UnixMs, age: Option<Duration>) -> ReadPoint {
+    fn current_read_point(&self, stamp: UnixMs, age: Option<Duration>) -> ReadPoint {
         let position = self.replica.progress().position.load(Ordering::Acquire);
         let now = stamp.max(self.replica.machine_clock());
         ReadPoint { position: Position(position), now, age }
@@ -317,9 +324,9 @@ impl Reads {
 
     /// Records a bounded-staleness read, and wakes the refresh task if it is idle.
     fn record_bounded_read(&self, now: Instant) {
-        let before = self.last_bounded_read.lock().replace(now);
-        if before.is_none_or(|before| {
-            now.saturating_duration_since(before) >= BOUNDED_REFRESH_IDLE_TIMEOUT
+        let previous_read = self.last_bounded_read.lock().replace(now);
+        if previous_read.is_none_or(|previous_read| {
+            now.saturating_duration_since(previous_read) >= BOUNDED_REFRESH_IDLE_TIMEOUT
         }) {
             self.refresh_wakeup.notify_one();
         }
@@ -332,21 +339,21 @@ impl Reads {
 
     /// Records that this node has applied the round's index.
     fn record_applied_round(&self, confirmed: ConfirmedRound) {
-        if confirmed.is_proof {
-            let mut proven = self.proven_at.lock();
-            *proven = (*proven).max(Some(confirmed.sent));
+        if confirmed.leader_reached_quorum {
+            let mut ready_at = self.last_ready_at.lock();
+            *ready_at = (*ready_at).max(Some(confirmed.sent));
         }
 
-        let mut reached = self.last_applied_round.lock();
-        if reached.is_none_or(|old| old.sent < confirmed.sent) {
-            *reached = Some(confirmed);
+        let mut last_round = self.last_applied_round.lock();
+        if last_round.is_none_or(|old| old.sent < confirmed.sent) {
+            *last_round = Some(confirmed);
         }
     }
 
     /// Returns when this node was last known to be ready, and when its leader was last known to
     /// reach a quorum.
-    pub(crate) fn last_proof(&self) -> (Option<Instant>, Option<Instant>) {
-        let proven = *self.proven_at.lock();
+    pub(crate) fn readiness_times(&self) -> (Option<Instant>, Option<Instant>) {
+        let proven = *self.last_ready_at.lock();
         (proven, *self.confirmed_at.lock())
     }
 
@@ -356,16 +363,16 @@ impl Reads {
     }
 
     /// Returns whether this node reaches a leader, but can't apply the log fast enough.
-    pub(crate) fn lags(&self) -> bool {
-        self.lags.load(Ordering::Relaxed)
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.is_lagging.load(Ordering::Relaxed)
     }
 
     /// Updates whether this node is lagging. It is if a leader has confirmed a read index within
     /// the readiness timeout, but this node has not applied any such index.
     fn update_lag(&self) {
-        let (reached, confirmed) = self.last_proof();
+        let (ready_at, confirmed_at) = self.readiness_times();
         let timeout = self.replica.config().timers.readiness_timeout();
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < timeout);
-        self.lags.store(is_recent(confirmed) && !is_recent(reached), Ordering::Relaxed);
+        self.is_lagging.store(is_recent(confirmed_at) && !is_recent(ready_at), Ordering::Relaxed);
     }
 }

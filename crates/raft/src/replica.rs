@@ -40,7 +40,7 @@ use crate::store::progress::Progress;
 use crate::store::state_machine::{MarkerForm, StateMachine};
 use crate::store::stores::{ClaimedStores, Stores};
 use crate::store::yielded::YieldState;
-use crate::time::clock::{Clock, Stamps};
+use crate::time::clock::{Clock, TimestampSource};
 use crate::time::stalls::StallDetector;
 use crate::types::durations::StageLatencies;
 use crate::types::errors::{BoxError, StartError, boxed};
@@ -72,7 +72,7 @@ pub(crate) struct Replica {
     progress: Arc<Progress>,
     peers: Arc<Peers>,
     clock: Arc<dyn Clock>,
-    stamps: Stamps,
+    stamps: TimestampSource,
     stalls: StallDetector,
     leader_queries: QueryLimiter,
     digests: Mutex<ReportedDigests>,
@@ -83,8 +83,8 @@ pub(crate) struct Replica {
     response_times: ResponseTimes,
     promises: Promises,
     chosen_leader: ChosenLeader,
-    yielded: YieldState,
-    stages: StageLatencies,
+    yield_state: YieldState,
+    stage_latencies: StageLatencies,
     /// The encoded metadata of the state that was read last, and the state machine's counters
     /// decoded from it.
     meta_cache: Mutex<(Bytes, Arc<Meta>)>,
@@ -100,7 +100,12 @@ impl Replica {
         stores: ClaimedStores,
         names: &MemberNames,
     ) -> Result<(Arc<Self>, Checkpointer), StartError> {
-        let ClaimedStores { stores: Stores { log, state }, skipped, yielded, watch } = stores;
+        let ClaimedStores {
+            stores: Stores { log, state },
+            skipped,
+            yielded: yield_state,
+            watchdog,
+        } = stores;
         let sync_log = {
             let log = log.clone();
             Arc::new(move |index| log.wait_synced(index).map_err(BoxError::from))
@@ -117,24 +122,30 @@ impl Replica {
         log_store.timeline.clone_from(&timeline);
         log_store.skipped = (!skipped.is_empty()).then(|| Arc::new(skipped));
         let progress = Arc::new(Progress { levels, timeline, ..Progress::default() });
-        let stages =
-            StageLatencies { log: Arc::clone(&log_store.durations), ..StageLatencies::default() };
+        let stage_latencies = StageLatencies {
+            log: Arc::clone(&log_store.append_latencies),
+            ..StageLatencies::default()
+        };
 
         // Events of the entries that are already in the log count as reported, so the replay
         // doesn't repeat them.
-        let reported = log_store.last_log_id().map_err(boxed(StartError::Log))?;
-        let machine =
-            Applier::new(state.clone(), Arc::clone(&progress), seams.events.clone(), reported)
-                .and_then(|applier| {
-                    StateMachine::start(state.clone(), sync_log, applier.with_watchdog(watch))
-                })
-                .map_err(boxed(StartError::State))?;
+        let reported_up_to = log_store.last_log_id().map_err(boxed(StartError::Log))?;
+        let machine = Applier::new(
+            state.clone(),
+            Arc::clone(&progress),
+            seams.events.clone(),
+            reported_up_to,
+        )
+        .and_then(|applier| {
+            StateMachine::start(state.clone(), sync_log, applier.with_watchdog(watchdog))
+        })
+        .map_err(boxed(StartError::State))?;
 
         let peers = Peers::new(seams.connector.clone(), identity, Arc::clone(&seams.disk))
             .with_log(log_store.clone(), Arc::clone(&progress.follower_waiters));
         names.set_addresses(Arc::clone(peers.addresses()));
 
-        let raft_config = config.openraft(identity.cluster.to_string());
+        let raft_config = config.to_openraft_config(identity.cluster.to_string());
         let raft_config =
             raft_config.validate().map_err(|error| StartError::Config(error.to_string()))?;
         let raft = Raft::new(
@@ -159,7 +170,7 @@ impl Replica {
             progress,
             peers: Arc::new(peers),
             clock: Arc::clone(&seams.clock),
-            stamps: Stamps::new(Arc::clone(&seams.clock)),
+            stamps: TimestampSource::new(Arc::clone(&seams.clock)),
             stalls: StallDetector::new(Arc::clone(&seams.clock)),
             leader_queries: QueryLimiter::default(),
             digests: Mutex::default(),
@@ -170,8 +181,8 @@ impl Replica {
             response_times: ResponseTimes::default(),
             promises: Promises::default(),
             chosen_leader: ChosenLeader::default(),
-            yielded,
-            stages,
+            yield_state,
+            stage_latencies,
             meta_cache: Mutex::default(),
         };
         Ok((Arc::new(replica), checkpointer))
@@ -193,8 +204,8 @@ impl Replica {
         &self.config
     }
 
-    pub(crate) fn yielded(&self) -> &YieldState {
-        &self.yielded
+    pub(crate) fn yield_state(&self) -> &YieldState {
+        &self.yield_state
     }
 
     pub(crate) fn raft(&self) -> &Raft {
@@ -227,11 +238,13 @@ impl Replica {
 
     /// Returns the source of the cluster's timestamps. If an applied entry has set the state
     /// machine's clock back since the last call, adjusts the source first.
-    pub(crate) fn stamps(&self) -> &Stamps {
-        let from = &self.progress.clock_set_back_from;
-        if from.load(Ordering::Acquire) != 0 {
-            self.stamps
-                .follow_set_back(UnixMs(from.swap(0, Ordering::AcqRel)), self.machine_clock());
+    pub(crate) fn stamps(&self) -> &TimestampSource {
+        let set_back_from = &self.progress.clock_set_back_from;
+        if set_back_from.load(Ordering::Acquire) != 0 {
+            self.stamps.follow_set_back(
+                UnixMs(set_back_from.swap(0, Ordering::AcqRel)),
+                self.machine_clock(),
+            );
         }
         &self.stamps
     }
@@ -260,8 +273,8 @@ impl Replica {
         &self.chosen_leader
     }
 
-    pub(crate) fn stages(&self) -> &StageLatencies {
-        &self.stages
+    pub(crate) fn stage_latencies(&self) -> &StageLatencies {
+        &self.stage_latencies
     }
 
     /// Returns this node's persisted vote.
@@ -285,12 +298,12 @@ impl Replica {
     }
 
     /// Returns the leader's current timestamp, or `None` while it doesn't know the cluster time.
-    pub(crate) fn stamp(&self, now: Instant) -> Option<UnixMs> {
+    pub(crate) fn leader_timestamp(&self, now: Instant) -> Option<UnixMs> {
         let (configs, term) = {
             let leadership = self.leadership.borrow();
             (Arc::clone(&leadership.configs), leadership.term)
         };
-        self.stamps().report(self.id(), self.clock.wall(), now);
+        self.stamps().record_wall_clock(self.id(), self.clock.wall(), now);
 
         // A new leader may have applied an entry with a clock jump, but not yet the entry that
         // reverts the jump. Timestamps based on that state would repeat the jump. So until the
@@ -301,7 +314,11 @@ impl Replica {
             None
         };
 
-        self.stamps.stamp(&configs, trusted_time.unwrap_or_else(|| self.machine_clock()), now)
+        self.stamps.next_timestamp(
+            &configs,
+            trusted_time.unwrap_or_else(|| self.machine_clock()),
+            now,
+        )
     }
 
     /// Returns the last clock jump, if it can still be reverted automatically.

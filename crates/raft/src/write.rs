@@ -48,7 +48,7 @@ pub(crate) struct Writes {
     /// Used to spawn tasks while replying, because replies may arrive on a thread without a
     /// runtime.
     runtime: Handle,
-    space: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     queue: CommandQueue,
     open_batches: OpenBatches,
     /// Rotations that wait for a confirmed read.
@@ -62,12 +62,12 @@ pub(crate) struct Writes {
     /// Cache of the tenants that rotations look up.
     tenants: Mutex<DecodedTenants>,
     /// Number of batches proposed since startup.
-    batches: AtomicU64,
+    proposed_batches: AtomicU64,
     /// Number of commands proposed since startup.
-    commands: AtomicU64,
+    proposed_commands: AtomicU64,
     /// Number of duplicate rotations since startup that waited for an identical rotation instead of
     /// being proposed.
-    collapsed: AtomicU64,
+    collapsed_rotations: AtomicU64,
 }
 
 impl Writes {
@@ -81,7 +81,7 @@ impl Writes {
             reads: Arc::clone(reads),
             local_checks: LocalChecks::new(replica, reads),
             runtime: Handle::current(),
-            space: Arc::clone(space),
+            disk_space: Arc::clone(space),
             queue: CommandQueue::with_memory_budget(replica.config().state_memory_bytes),
             open_batches: OpenBatches::default(),
             pending_rotations: Mutex::default(),
@@ -89,14 +89,14 @@ impl Writes {
             last_batch_rejected: AtomicBool::new(false),
             login_refusal_reason: Mutex::default(),
             tenants: Mutex::default(),
-            batches: 0.into(),
-            commands: 0.into(),
-            collapsed: 0.into(),
+            proposed_batches: 0.into(),
+            proposed_commands: 0.into(),
+            collapsed_rotations: 0.into(),
         })
     }
 
     pub(crate) fn space(&self) -> &Arc<DiskSpace> {
-        &self.space
+        &self.disk_space
     }
 
     pub(crate) fn local_checks(&self) -> &LocalChecks {
@@ -160,8 +160,11 @@ impl Writes {
     /// command were applied, it could undo a later write of its caller. Called for every batch
     /// before it is proposed or forwarded.
     fn decline_late(&self, batch: &mut Vec<PendingCommand>) {
-        let Some(first) = batch.iter().filter_map(|pending| pending.received).min() else { return };
-        let stalls = self.replica.stalls().since(first);
+        let Some(earliest_arrival) = batch.iter().filter_map(|pending| pending.received).min()
+        else {
+            return;
+        };
+        let stalls = self.replica.stalls().since(earliest_arrival);
         let now = Instant::now();
 
         let mut errors = Vec::new();
@@ -194,16 +197,18 @@ impl Writes {
     /// node's local checks can miss the revocation.
     fn reply(&self, pending: PendingCommand, result: Result<Reply, ProposeError>) {
         self.release_duplicates(&pending, result.is_ok());
-        let awaited = |reply| self.local_checks.awaited_by(&pending.command.operation, reply);
-        let Some(position) = result.as_ref().ok().and_then(awaited) else {
+        let position_to_await =
+            |reply| self.local_checks.position_awaited_by(&pending.command.operation, reply);
+        let Some(position) = result.as_ref().ok().and_then(position_to_await) else {
             return pending.reply(result);
         };
 
         let local_checks = Arc::clone(&self.local_checks);
         self.runtime.spawn(async move {
-            let waited = timeout_at(pending.deadline, local_checks.wait(position)).await;
-            pending
-                .reply(waited.or(Err(ProposeError::DeadlineExceeded { sent: true })).and(result));
+            let wait_result = timeout_at(pending.deadline, local_checks.wait(position)).await;
+            pending.reply(
+                wait_result.or(Err(ProposeError::DeadlineExceeded { sent: true })).and(result),
+            );
         });
     }
 
@@ -221,7 +226,7 @@ impl Writes {
             let group = self.queue.take_group(key);
             if !group.is_empty() {
                 if has_reply {
-                    self.collapsed.fetch_add(group.len() as u64, Ordering::Relaxed);
+                    self.collapsed_rotations.fetch_add(group.len() as u64, Ordering::Relaxed);
                     self.queue_for_read(group);
                 } else {
                     // The duplicates were never proposed, so it is safe to queue them. `true` lets
@@ -246,7 +251,7 @@ impl Writes {
 
     /// Queues a command, or fails it if a disk is too full.
     fn enqueue(&self, pending: PendingCommand) {
-        match self.space.disk_full_error(&pending) {
+        match self.disk_space.disk_full_error(&pending) {
             Some(error) => self.reply(pending, Err(error)),
             // `true`: a rotation waits for an identical one that is already pending.
             None => self.queue.push(pending, true),
@@ -257,13 +262,13 @@ impl Writes {
     /// safe with a request id, which makes the command take effect only once. Commands that have no
     /// request id, or that another node has forwarded, fail with [`ProposeError::Unknown`].
     fn retry_in_doubt(&self, lost: Vec<PendingCommand>, reason: &'static str) {
-        let stopping = self.replica.health() == Health::Stopping
+        let is_stopping = self.replica.health() == Health::Stopping
             || self.replica.not_serving_reason().is_some();
-        let repeatable = |pending: &PendingCommand| {
-            !stopping && pending.origin.is_none() && pending.command.request.is_some()
+        let can_retry = |pending: &PendingCommand| {
+            !is_stopping && pending.origin.is_none() && pending.command.request.is_some()
         };
 
-        let (mut retries, unknown): (Vec<_>, Vec<_>) = lost.into_iter().partition(repeatable);
+        let (mut retries, unknown): (Vec<_>, Vec<_>) = lost.into_iter().partition(can_retry);
         self.fail_all(unknown, ProposeError::Unknown { why: reason });
 
         for pending in &mut retries {
@@ -324,7 +329,7 @@ impl Writes {
 
     /// Returns the numbers of proposed batches, proposed commands and collapsed rotations.
     pub(crate) fn counts(&self) -> [u64; 3] {
-        [&self.batches, &self.commands, &self.collapsed]
+        [&self.proposed_batches, &self.proposed_commands, &self.collapsed_rotations]
             .map(|counter| counter.load(Ordering::Relaxed))
     }
 

@@ -47,11 +47,11 @@ pub use sealer::{KEY_BYTES, NONCE_BYTES, OVERHEAD_BYTES, Sealer, TAG_BYTES, enco
 /// The version byte at the start of a native token's seal.
 const VERSION: u8 = 1;
 /// HKDF's `info` parameter for the seals of native tokens.
-const INFO: &[u8] = b"jeton/seal/1";
+const NATIVE_HKDF_INFO: &[u8] = b"jeton/seal/1";
 /// The version byte at the start of an opaque token's seal.
 const TEXT_VERSION: u8 = 2;
 /// HKDF's `info` parameter for the seals of opaque tokens.
-const TEXT_INFO: &[u8] = b"jeton/seal/2";
+const TEXT_HKDF_INFO: &[u8] = b"jeton/seal/2";
 /// Length of a secret in bytes.
 pub const SECRET_BYTES: usize = 32;
 /// Length of a native token's seal in bytes.
@@ -76,7 +76,12 @@ impl SealContext<'_> {
         let mut salt = encode_names(&[self.tenant.as_str()]);
         salt.extend_from_slice(&self.family.0);
         salt.extend_from_slice(&self.generation.0.to_be_bytes());
-        Sealer::new(presented.expose(), INFO, salt, &encode_names(&[self.client.as_str()]))
+        Sealer::new(
+            presented.expose(),
+            NATIVE_HKDF_INFO,
+            salt,
+            &encode_names(&[self.client.as_str()]),
+        )
     }
 }
 
@@ -125,9 +130,9 @@ pub fn open(
     seal: &[u8],
 ) -> Result<Secret, SealError> {
     let length = SECRET_BYTES..=SECRET_BYTES;
-    let opened = context.sealer(presented).open_versioned(VERSION, length, seal)?;
+    let plaintext = context.sealer(presented).open_versioned(VERSION, length, seal)?;
     let mut successor = Zeroizing::new([0; SECRET_BYTES]);
-    successor.copy_from_slice(&opened);
+    successor.copy_from_slice(&plaintext);
     Ok(Secret::new(*successor))
 }
 
@@ -149,7 +154,7 @@ impl TextSealContext<'_> {
     fn sealer(&self) -> Sealer {
         let mut salt = encode_names(&[self.tenant.as_str()]);
         salt.extend_from_slice(&self.digest.0);
-        Sealer::new(self.presented, TEXT_INFO, salt, &encode_names(&[self.client.as_str()]))
+        Sealer::new(self.presented, TEXT_HKDF_INFO, salt, &encode_names(&[self.client.as_str()]))
     }
 }
 
@@ -166,7 +171,7 @@ pub fn open_text(
     context: TextSealContext<'_>,
     seal: &[u8],
 ) -> Result<Zeroizing<String>, SealError> {
-    let opened =
+    let plaintext =
         context.sealer().open_versioned(TEXT_VERSION, .., seal).map_err(|error| match error {
             // These seals have no fixed length, so a seal that is too short is reported like any
             // other altered seal.
@@ -174,7 +179,7 @@ pub fn open_text(
             error => error,
         })?;
 
-    let text = std::str::from_utf8(&opened).map_err(|_| SealError::Authentication)?;
+    let text = std::str::from_utf8(&plaintext).map_err(|_| SealError::Authentication)?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
@@ -191,9 +196,9 @@ pub struct DerivedFamily {
 /// Derives a family's id and first secret from the caller's request id, so that a retry yields the
 /// same family. The cluster stores only the derived request id, never the caller's.
 #[must_use]
-pub fn derive_family(pepper: &[u8; 32], tenant: &TenantId, sent: RequestId) -> DerivedFamily {
+pub fn derive_family(pepper: &[u8; 32], tenant: &TenantId, request_id: RequestId) -> DerivedFamily {
     let mut output = Zeroizing::new([0; 64]);
-    let key_material = Zeroizing::new([&sent.0[..], pepper].concat());
+    let key_material = Zeroizing::new([&request_id.0[..], pepper].concat());
     Hkdf::<Sha256>::new(Some(tenant.as_str().as_bytes()), &key_material)
         .expand(b"jeton/mint/1", &mut output[..])
         .expect("64 bytes are below HKDF's limit of 8,160");
@@ -226,12 +231,12 @@ mod tests {
         TestIds { tenant: TenantId::new(tenant).unwrap(), client: ClientId::new(client).unwrap() }
     }
 
-    fn context(names: &TestIds) -> SealContext<'_> {
+    fn context(ids: &TestIds) -> SealContext<'_> {
         SealContext {
-            tenant: &names.tenant,
+            tenant: &ids.tenant,
             family: FamilyId(core::array::from_fn(|i| i as u8)),
             generation: Generation(41),
-            client: &names.client,
+            client: &ids.client,
         }
     }
 
@@ -246,15 +251,15 @@ mod tests {
 
     #[test]
     fn seal_opens_with_presented_token() {
-        let names = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
-        assert_eq!(open(&presented(), context(&names), &sealed).unwrap(), successor());
+        let ids = test_ids("acme", "web");
+        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
+        assert_eq!(open(&presented(), context(&ids), &sealed).unwrap(), successor());
     }
 
     #[test]
     fn seal_matches_documented_test_vector() {
-        let names = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
+        let ids = test_ids("acme", "web");
+        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
 
         let reference = include_str!("../../../docs/reference/seal.md");
         let vector: String = reference
@@ -268,19 +273,20 @@ mod tests {
         assert_eq!(hex::encode(&sealed), vector);
     }
 
-    const OPAQUE: &str = "an opaque token of the reference";
-    const NEXT: &str = "the opaque token that follows it";
+    const PRESENTED_TEXT: &str = "an opaque token of the reference";
+    const SUCCESSOR_TEXT: &str = "the opaque token that follows it";
 
-    fn text_context<'a>(names: &'a TestIds, presented: &'a str) -> TextSealContext<'a> {
+    fn text_context<'a>(ids: &'a TestIds, presented: &'a str) -> TextSealContext<'a> {
         let digest = jeton_types::token::opaque_digest(presented).unwrap();
         let presented = presented.as_bytes();
-        TextSealContext { tenant: &names.tenant, presented, digest, client: &names.client }
+        TextSealContext { tenant: &ids.tenant, presented, digest, client: &ids.client }
     }
 
     #[test]
     fn text_seal_matches_documented_test_vector() {
-        let names = test_ids("acme", "web");
-        let sealed = seal_text(text_context(&names, OPAQUE), NEXT.as_bytes(), &NONCE);
+        let ids = test_ids("acme", "web");
+        let sealed =
+            seal_text(text_context(&ids, PRESENTED_TEXT), SUCCESSOR_TEXT.as_bytes(), &NONCE);
 
         let reference = include_str!("../../../docs/reference/seal.md");
         let vector: String = reference
@@ -296,17 +302,17 @@ mod tests {
 
     #[test]
     fn text_seal_opens_only_unmodified_and_in_its_context() {
-        let names = test_ids("acme", "web");
+        let ids = test_ids("acme", "web");
         let other_tenant = test_ids("acmf", "web");
         let other_client = test_ids("acme", "app");
-        let own_context = text_context(&names, OPAQUE);
-        let sealed = seal_text(own_context, NEXT.as_bytes(), &NONCE);
-        assert_eq!(open_text(own_context, &sealed).unwrap().as_str(), NEXT);
+        let own_context = text_context(&ids, PRESENTED_TEXT);
+        let sealed = seal_text(own_context, SUCCESSOR_TEXT.as_bytes(), &NONCE);
+        assert_eq!(open_text(own_context, &sealed).unwrap().as_str(), SUCCESSOR_TEXT);
 
         let other_contexts = [
-            text_context(&other_tenant, OPAQUE),
-            text_context(&other_client, OPAQUE),
-            text_context(&names, NEXT),
+            text_context(&other_tenant, PRESENTED_TEXT),
+            text_context(&other_client, PRESENTED_TEXT),
+            text_context(&ids, SUCCESSOR_TEXT),
         ];
         for context in other_contexts {
             assert_eq!(open_text(context, &sealed), Err(SealError::Authentication));
@@ -323,9 +329,9 @@ mod tests {
         }
 
         // A native token's seal can't be opened as an opaque token's seal, and vice versa.
-        let native = seal(&presented(), context(&names), &successor(), &NONCE);
+        let native = seal(&presented(), context(&ids), &successor(), &NONCE);
         assert_eq!(open_text(own_context, &native), Err(SealError::Version { version: 1 }));
-        let opened = open(&presented(), context(&names), &sealed);
+        let opened = open(&presented(), context(&ids), &sealed);
         assert_eq!(opened, Err(SealError::Version { version: 2 }));
     }
 
@@ -333,39 +339,39 @@ mod tests {
     fn derived_family_depends_on_pepper_tenant_and_request_id() {
         let acme = test_ids("acme", "web").tenant;
         let other = test_ids("acmf", "web").tenant;
-        let same = derive_family(&[1; 32], &acme, RequestId([7; 16]));
-        let again = derive_family(&[1; 32], &acme, RequestId([7; 16]));
-        assert_eq!((same.request, same.family), (again.request, again.family));
-        assert_eq!(same.secret, again.secret);
+        let original = derive_family(&[1; 32], &acme, RequestId([7; 16]));
+        let repeated = derive_family(&[1; 32], &acme, RequestId([7; 16]));
+        assert_eq!((original.request, original.family), (repeated.request, repeated.family));
+        assert_eq!(original.secret, repeated.secret);
 
-        for another in [
+        for different in [
             derive_family(&[2; 32], &acme, RequestId([7; 16])),
             derive_family(&[1; 32], &other, RequestId([7; 16])),
             derive_family(&[1; 32], &acme, RequestId([8; 16])),
         ] {
-            assert_ne!(same.secret, another.secret);
-            assert_ne!(same.request, another.request);
+            assert_ne!(original.secret, different.secret);
+            assert_ne!(original.request, different.request);
         }
 
-        assert_ne!(same.request, RequestId([7; 16]), "the caller's id must not be stored");
+        assert_ne!(original.request, RequestId([7; 16]), "the caller's id must not be stored");
     }
 
     #[test]
     fn seal_does_not_open_with_other_context_or_secret() {
-        let names = test_ids("acme", "web");
-        let own_context = context(&names);
+        let ids = test_ids("acme", "web");
+        let own_context = context(&ids);
         let sealed = seal(&presented(), own_context, &successor(), &NONCE);
 
         let other_tenant = test_ids("acmf", "web");
         let other_client = test_ids("acme", "app");
         // The same bytes, but divided differently between tenant and client.
-        let moved = test_ids("acm", "eweb");
+        let shifted_ids = test_ids("acm", "eweb");
         let other_contexts = [
             SealContext { tenant: &other_tenant.tenant, ..own_context },
             SealContext { client: &other_client.client, ..own_context },
             SealContext { family: FamilyId([9; 16]), ..own_context },
             SealContext { generation: Generation(42), ..own_context },
-            context(&moved),
+            context(&shifted_ids),
         ];
         for context in other_contexts {
             assert_eq!(open(&presented(), context, &sealed), Err(SealError::Authentication));
@@ -379,13 +385,13 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_is_detected() {
-        let names = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
+        let ids = test_ids("acme", "web");
+        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
 
         for bit in 0..sealed.len() * 8 {
             let mut bytes = sealed.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let opened = open(&presented(), context(&names), &bytes);
+            let opened = open(&presented(), context(&ids), &bytes);
             // The first byte is the version.
             if bit < 8 {
                 assert_eq!(opened, Err(SealError::Version { version: bytes[0] }));
@@ -397,23 +403,23 @@ mod tests {
 
     #[test]
     fn every_truncation_is_detected() {
-        let names = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
+        let ids = test_ids("acme", "web");
+        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
 
         for len in 0..sealed.len() {
-            let opened = open(&presented(), context(&names), &sealed[..len]);
+            let opened = open(&presented(), context(&ids), &sealed[..len]);
             assert_eq!(opened, Err(SealError::Length { len }));
         }
 
         let longer = [&sealed[..], &[0]].concat();
-        let opened = open(&presented(), context(&names), &longer);
+        let opened = open(&presented(), context(&ids), &longer);
         assert_eq!(opened, Err(SealError::Length { len: longer.len() }));
     }
 
     #[test]
     fn seal_does_not_contain_plaintext() {
-        let names = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
+        let ids = test_ids("acme", "web");
+        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
         assert!(!sealed.windows(4).any(|window| window == [0x22; 4]));
     }
 }

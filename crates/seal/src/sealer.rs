@@ -65,8 +65,8 @@ impl Sealer {
     #[must_use]
     pub fn seal(&self, nonce: &[u8; NONCE_BYTES], message: &[u8]) -> Vec<u8> {
         let payload = Payload { msg: message, aad: &self.aad };
-        let sealed = self.cipher.encrypt(XNonce::from_slice(nonce), payload);
-        [&nonce[..], &sealed.expect("only messages of 256 GiB are too long to seal")].concat()
+        let ciphertext = self.cipher.encrypt(XNonce::from_slice(nonce), payload);
+        [&nonce[..], &ciphertext.expect("only messages of 256 GiB are too long to seal")].concat()
     }
 
     /// Seals a message, and prefixes it with the layout's `version`.

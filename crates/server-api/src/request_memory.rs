@@ -37,7 +37,7 @@ pub struct RequestMemory {
 /// The memory reserved for one request. It is released on drop.
 pub(crate) type MemoryReservation = [OwnedSemaphorePermit; 2];
 
-fn kib(bytes: usize) -> u32 {
+fn to_kib(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
 }
 
@@ -45,7 +45,8 @@ impl RequestMemory {
     /// Creates a memory pool of about `bytes`. The pool is enlarged if a caller's share would
     /// otherwise hold fewer than `SHARE_REQUESTS_MIN` requests of `request_bytes_max`.
     pub fn new(bytes: usize, request_bytes_max: usize) -> Self {
-        let share = (kib(bytes) / SHARE_COUNT).max(kib(request_bytes_max * SHARE_REQUESTS_MIN));
+        let share =
+            (to_kib(bytes) / SHARE_COUNT).max(to_kib(request_bytes_max * SHARE_REQUESTS_MIN));
         let free_kib = Arc::new(Semaphore::new(share as usize * SHARE_COUNT as usize));
         Self { free_kib, callers: Shares::new(share) }
     }
@@ -58,7 +59,7 @@ impl RequestMemory {
         bytes: usize,
     ) -> Result<MemoryReservation, Failure> {
         let acquire = async {
-            let share_permit = self.callers.acquire(&caller, kib(bytes)).await;
+            let share_permit = self.callers.acquire(&caller, to_kib(bytes)).await;
             let units = u32::try_from(share_permit.num_permits()).ok()?;
             Some([share_permit, Arc::clone(&self.free_kib).acquire_many_owned(units).await.ok()?])
         };
@@ -83,7 +84,10 @@ mod tests {
 
     const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-    async fn fill(memory: &RequestMemory, caller: u64) -> (Vec<MemoryReservation>, Failure) {
+    async fn reserve_until_refused(
+        memory: &RequestMemory,
+        caller: u64,
+    ) -> (Vec<MemoryReservation>, Failure) {
         let mut reservations = Vec::new();
         loop {
             match memory.reserve(caller, REQUEST_BYTES_MAX).await {
@@ -96,16 +100,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reservations_are_limited_per_caller_and_in_total() {
         let memory = RequestMemory::new(30 * REQUEST_BYTES_MAX, REQUEST_BYTES_MAX);
-        let (first, refusal) = fill(&memory, 1).await;
+        let (first, refusal) = reserve_until_refused(&memory, 1).await;
         assert!(refusal.not_executed && refusal.reason == reason::OVERLOADED);
 
         // Three callers use up the whole pool, so a fourth caller gets nothing.
-        let others = [fill(&memory, 2).await.0, fill(&memory, 3).await.0];
+        let others =
+            [reserve_until_refused(&memory, 2).await.0, reserve_until_refused(&memory, 3).await.0];
         assert_eq!([first.len(), others[0].len(), others[1].len()], [10; 3]);
-        assert!(fill(&memory, 4).await.0.is_empty());
+        assert!(reserve_until_refused(&memory, 4).await.0.is_empty());
 
         // The fourth caller gets the memory that the first one releases.
         drop(first);
-        assert_eq!(fill(&memory, 4).await.0.len(), 10);
+        assert_eq!(reserve_until_refused(&memory, 4).await.0.len(), 10);
     }
 }

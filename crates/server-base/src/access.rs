@@ -335,7 +335,7 @@ impl Access {
             check_grants(&identity, permission, path, Some(tenant)).map(|()| identity.name)
         };
 
-        let caught_up = match self.directory.node() {
+        let catch_up_result = match self.directory.node() {
             Some(node) => catch_up(node, Instant::now() + CATCH_UP_TIMEOUT).await.map(drop),
             None => Ok(()),
         };
@@ -346,7 +346,7 @@ impl Access {
             self.throttle_failed_login(caller).await;
         }
 
-        caught_up.and(result)
+        catch_up_result.and(result)
     }
 
     /// Decides whether a caller may call a method, and writes a refusal to the audit log. Unlike
@@ -370,13 +370,13 @@ impl Access {
         let result = match self.check(path, caller, tenant) {
             Ok(()) if self.can_identify_locally(caller) => return Ok(()),
             Err(failure) if caller.is_anonymous() => Err(failure),
-            local_result => match self.identify(caller, deadline).await {
+            local_result => match self.refresh_identity(caller, deadline).await {
                 Ok(()) => self.check(path, caller, tenant),
                 Err(failure) => {
                     // The identity could not be refreshed. Accept the caller if the local state
                     // permits the call.
-                    let Err(unknown) = local_result else { return Ok(()) };
-                    if unknown.code == Code::Unauthenticated {
+                    let Err(local_failure) = local_result else { return Ok(()) };
+                    if local_failure.code == Code::Unauthenticated {
                         self.throttle_failed_login(caller).await;
                     }
                     Err(failure)
@@ -409,7 +409,11 @@ impl Access {
     /// Brings the caller's identity up to date with all acknowledged writes, by a read barrier or,
     /// if this node lags, by a request to the leader. Does nothing before the node has started,
     /// when only the operators from the settings are known.
-    pub(crate) async fn identify(&self, caller: &Caller, deadline: Instant) -> Result<(), Failure> {
+    pub(crate) async fn refresh_identity(
+        &self,
+        caller: &Caller,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
         let Some(directory) = self.directory() else { return Ok(()) };
         let Some(node) = directory.node() else { return Ok(()) };
 
@@ -423,7 +427,7 @@ impl Access {
             from_leader = leader::request_identity(node, &credentials).await;
         }
 
-        let identified = match from_leader {
+        let result = match from_leader {
             Some(from_leader) => {
                 caller.identity.lock().from_leader = Some(from_leader);
                 Ok(())
@@ -434,7 +438,7 @@ impl Access {
         };
 
         caller.invalidate_identity();
-        identified
+        result
     }
 
     /// Looks up credentials that were presented to another node, after a read barrier. Returns

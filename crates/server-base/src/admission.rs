@@ -100,12 +100,18 @@ impl Admission {
 
         let limit_guard = match action.limit_policy {
             LimitPolicy::Never => None,
-            counting => {
-                let users = &caller.remote.identity_guards;
+            policy => {
+                let identity_guards = &caller.remote.identity_guards;
                 let tenant = tenant.unwrap_or_default();
-                let revokes = caller.is_revocation || counting == LimitPolicy::AsRevocation;
-                let entered = self.limits.try_acquire(&requester.share, users, tenant, revokes);
-                entered.map_err(|refusal| Denial::Limited(refusal.failure, refusal.respond_at))?
+                let is_revocation = caller.is_revocation || policy == LimitPolicy::AsRevocation;
+                let acquire_result = self.limits.try_acquire(
+                    &requester.share,
+                    identity_guards,
+                    tenant,
+                    is_revocation,
+                );
+                acquire_result
+                    .map_err(|refusal| Denial::Limited(refusal.failure, refusal.respond_at))?
             }
         };
 
@@ -140,8 +146,8 @@ impl Admission {
         deadline: Instant,
     ) -> Result<Permit, Failure> {
         self.access.authorize(action.method, caller, tenant, deadline).await?;
-        let admitted = self.admit(&self.requester(caller), tenant.map(TenantId::as_str), action);
-        admitted.map_err(|denial| {
+        let result = self.admit(&self.requester(caller), tenant.map(TenantId::as_str), action);
+        result.map_err(|denial| {
             self.access.audit_refusal(action.method, caller, tenant, denial.into())
         })
     }

@@ -59,9 +59,9 @@ pub struct Audit {
     clock: Arc<dyn Clock>,
     /// Whether audited calls are refused while the log can't be written.
     is_required: bool,
-    node: OnceLock<u64>,
-    refusals: Mutex<LineQuota>,
-    logouts: Mutex<LineQuota>,
+    node_id: OnceLock<u64>,
+    refusal_quota: Mutex<LineQuota>,
+    logout_quota: Mutex<LineQuota>,
 }
 
 /// Returns the failure for audited calls while the log can't be written.
@@ -99,8 +99,8 @@ impl Audit {
         counters: Arc<AuditCounters>,
         clock: Arc<dyn Clock>,
     ) -> std::io::Result<Arc<Self>> {
-        let key = data_dir.join("AUDIT");
-        let log = AuditFiles::open(Arc::new(RealDisk), file, data_disk, &key, limits)?;
+        let key_path = data_dir.join("AUDIT");
+        let log = AuditFiles::open(Arc::new(RealDisk), file, data_disk, &key_path, limits)?;
 
         let writer_clock = Arc::clone(&clock);
         let format_event = move |writer_event| {
@@ -128,10 +128,10 @@ impl Audit {
     }
 
     fn new(writer: Option<AuditWriter>, clock: Arc<dyn Clock>, is_required: bool) -> Arc<Self> {
-        let node = OnceLock::new();
-        let refusals = Mutex::default();
-        let logouts = Mutex::default();
-        Arc::new(Self { writer, clock, is_required, node, refusals, logouts })
+        let node_id = OnceLock::new();
+        let refusal_quota = Mutex::default();
+        let logout_quota = Mutex::default();
+        Arc::new(Self { writer, clock, is_required, node_id, refusal_quota, logout_quota })
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
@@ -160,7 +160,7 @@ impl Audit {
     /// the call that forms the cluster would wait forever for its own line.
     async fn write(&self, event: &AuditEvent<'_>) -> bool {
         match &self.writer {
-            Some(writer) if self.node.get().is_some() => {
+            Some(writer) if self.node_id.get().is_some() => {
                 writer.write(self.format_line(event)).await
             }
             _ => {
@@ -179,27 +179,27 @@ impl Audit {
 
     /// Queues a line for a single logout. Beyond the quota, identical events are aggregated.
     pub(crate) fn record_logout(&self, event: &AuditEvent<'_>) {
-        if self.logouts.lock().try_acquire(event) {
+        if self.logout_quota.lock().try_acquire(event) {
             self.record(event);
         }
     }
 
     /// Logs that a caller was refused for lack of authentication or permission.
     pub(crate) fn record_refusal(&self, event: &AuditEvent<'_>) {
-        if self.refusals.lock().try_acquire(event) {
+        if self.refusal_quota.lock().try_acquire(event) {
             self.record(event);
         }
     }
 
     fn format_line(&self, event: &AuditEvent<'_>) -> String {
-        line::format_line(event, self.clock.wall(), self.node.get().copied())
+        line::format_line(event, self.clock.wall(), self.node_id.get().copied())
     }
 
     /// Queues the aggregated lines for events beyond the quotas, and resets the quotas.
     fn flush_aggregated(&self) {
-        for quota in [&self.refusals, &self.logouts] {
-            let finished = std::mem::take(&mut *quota.lock());
-            finished.for_each_aggregate(|event| self.record(event));
+        for quota in [&self.refusal_quota, &self.logout_quota] {
+            let previous_quota = std::mem::take(&mut *quota.lock());
+            previous_quota.for_each_aggregate(|event| self.record(event));
         }
     }
 
@@ -207,7 +207,7 @@ impl Audit {
     /// as long as the node runs.
     pub async fn run_reporter(self: Arc<Self>, node: Node) {
         // No other code sets the cell.
-        let _ = self.node.set(node.id());
+        let _ = self.node_id.set(node.id());
 
         // Start the writer, and pass it the last line that the cluster has recorded for this log.
         if let Some(writer) = &self.writer {
@@ -221,7 +221,7 @@ impl Audit {
             writer.send(Job::Begin(cluster_head));
         }
 
-        let mut reported = 0;
+        let mut reported_sequence = 0;
         while let Some(writer) = &self.writer {
             sleep(REPORT_INTERVAL).await;
 
@@ -229,7 +229,7 @@ impl Audit {
             // are thus no longer refused once the disk has been repaired.
             writer.is_failing();
             self.flush_aggregated();
-            reported = self.report_last_line(&node, reported).await;
+            reported_sequence = self.report_last_line(&node, reported_sequence).await;
         }
     }
 
@@ -243,14 +243,16 @@ impl Audit {
 
     /// Stores the last line's sequence number and MAC in the cluster, unless that line has already
     /// been reported. Returns the highest sequence number that has been reported successfully.
-    async fn report_last_line(&self, node: &Node, reported: u64) -> u64 {
-        let Some(head) = self.writer.as_ref().and_then(AuditWriter::head) else { return reported };
-        if head.sequence == reported {
-            return reported;
+    async fn report_last_line(&self, node: &Node, reported_sequence: u64) -> u64 {
+        let Some(head) = self.writer.as_ref().and_then(AuditWriter::head) else {
+            return reported_sequence;
+        };
+        if head.sequence == reported_sequence {
+            return reported_sequence;
         }
 
         let sequence = head.sequence;
-        let code = head.code;
+        let code = head.mac;
         let report = NoteAudit { node: node.id(), key: head.key, sequence, code };
         let operation = Operation::NoteAudit(report);
         let command = Command { tenant: None, request: None, operation };
@@ -262,11 +264,11 @@ impl Audit {
             Ok(reply) => {
                 debug!(outcome = ?reply.outcome, "the last audit line is not recorded in the \
                                                   cluster yet");
-                reported
+                reported_sequence
             }
             Err(error) => {
                 debug!(%error, "the last audit line is not recorded in the cluster yet");
-                reported
+                reported_sequence
             }
         }
     }

@@ -119,7 +119,7 @@ impl HttpResponse {
         let action = format!("{} to {}", request.method(), origin(request.uri()));
         let secrets = collect_secrets(&request);
 
-        let response = timeout(request_timeout, async {
+        let response_future = timeout(request_timeout, async {
             let (head, body) = transport.send(request).await?.into_parts();
             let reads_body = reads_success_body || !head.status.is_success();
             let text = if reads_body {
@@ -137,7 +137,10 @@ impl HttpResponse {
 
         let timeout_error =
             |_| format!("{action} got no answer within {} s", request_timeout.as_secs_f32());
-        response.await.map_err(timeout_error)?.map_err(|error| format!("{action} failed: {error}"))
+        response_future
+            .await
+            .map_err(timeout_error)?
+            .map_err(|error| format!("{action} failed: {error}"))
     }
 }
 
@@ -231,13 +234,13 @@ mod tests {
 
     #[tokio::test]
     async fn unfinished_response_is_abandoned_and_its_connection_closed() {
-        let refusal = "HTTP/1.1 500 No\r\nContent-Length: 999999\r\n\r\n";
-        let endless = format!("{refusal}{}", "x".repeat(9_000));
+        let error_head = "HTTP/1.1 500 No\r\nContent-Length: 999999\r\n\r\n";
+        let endless = format!("{error_head}{}", "x".repeat(9_000));
         let timeout_error = "within 10 s";
         let cases = [
             ("", timeout_error),
             ("HTTP/1.1 200 OK\r\nA", timeout_error),
-            (refusal, timeout_error),
+            (error_head, timeout_error),
             (&endless, "500"),
         ];
 

@@ -32,7 +32,7 @@ use tokio::time::Instant;
 use crate::metrics::Tally;
 use crate::resources::accounts::{Resource, UsageGuard, evict_if_full};
 pub use share::{Limit, LimitTarget};
-use share::{ReachedLimit, Share};
+use share::{LimitKind, Share};
 
 /// The minimum delay before a rate-limited caller receives its refusal.
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_millis(100);
@@ -168,7 +168,7 @@ impl Limits {
         if let Some(share) =
             caller_share.share.as_ref().filter(|share| !try_use_connection(share, connection))
         {
-            return Err(self.refuse(share, ReachedLimit::Connections, now));
+            return Err(self.refuse(share, LimitKind::Connections, now));
         }
 
         let mut guards = [None, None];
@@ -176,11 +176,11 @@ impl Limits {
             let Some(share) = share else { continue };
             let (guard, near_limit) = share
                 .try_acquire(now, multiplier)
-                .map_err(|reached| self.refuse(share, reached, now))?;
-            if let Some(reached) = near_limit {
-                self.near_limit.add(&format!("{}_{}", share.scope, reached.label()));
+                .map_err(|limit_kind| self.refuse(share, limit_kind, now))?;
+            if let Some(limit_kind) = near_limit {
+                self.near_limit.add(&format!("{}_{}", share.scope, limit_kind.label()));
                 // `false` logs that the limit is near, and not that an operation was refused.
-                share.log(reached, false, now);
+                share.log(limit_kind, false, now);
             }
             *slot = guard;
         }
@@ -188,11 +188,11 @@ impl Limits {
         Ok(Some(Arc::new(InFlightGuard { _guards: guards })))
     }
 
-    fn refuse(&self, share: &Share, reached: ReachedLimit, now: Instant) -> Box<LimitRefusal> {
-        self.refused.add(&format!("{}_{}", share.scope, reached.label()));
-        share.log(reached, true, now);
+    fn refuse(&self, share: &Share, limit_kind: LimitKind, now: Instant) -> Box<LimitRefusal> {
+        self.refused.add(&format!("{}_{}", share.scope, limit_kind.label()));
+        share.log(limit_kind, true, now);
         Box::new(LimitRefusal {
-            failure: share.refusal(reached),
+            failure: share.refusal(limit_kind),
             respond_at: share.schedule_refusal(now),
         })
     }
@@ -222,10 +222,10 @@ mod tests {
 
     /// Builds a limit in which 0 means unlimited.
     fn limit(target: LimitTarget, per_second: u32, in_flight: u32, connections: u32) -> Limit {
-        let set = |limit: u32| Some(limit).filter(|limit| *limit > 0);
-        let per_second = set(per_second);
-        let in_flight = set(in_flight);
-        Limit { target, per_second, in_flight, connections: set(connections) }
+        let nonzero = |limit: u32| Some(limit).filter(|limit| *limit > 0);
+        let per_second = nonzero(per_second);
+        let in_flight = nonzero(in_flight);
+        Limit { target, per_second, in_flight, connections: nonzero(connections) }
     }
 
     fn limits(entries: &[Limit]) -> Limits {
@@ -242,55 +242,59 @@ mod tests {
         let connection = Mutex::default();
         let web = limits.caller_share("web");
         let other = limits.caller_share("other");
-        let enter = |caller_share| limits.try_acquire(caller_share, &connection, "acme", false);
+        let acquire = |caller_share| limits.try_acquire(caller_share, &connection, "acme", false);
 
-        let admitted = (0..20).take_while(|_| enter(&web).is_ok()).count();
+        let admitted = (0..20).take_while(|_| acquire(&web).is_ok()).count();
         assert_eq!(admitted, 10, "a burst may use one second's allowance");
-        let refusal = refusal_message(enter(&web));
+        let refusal = refusal_message(acquire(&web));
         assert!(
             refusal.contains("\"web\" has reached its limit of 10 operations a second"),
             "{refusal}"
         );
-        assert!(enter(&other).is_ok(), "each identity is limited separately");
+        assert!(acquire(&other).is_ok(), "each identity is limited separately");
 
         tokio::time::advance(Duration::from_millis(100)).await;
-        assert!(enter(&web).is_ok() && enter(&web).is_err(), "100 ms refill one operation");
+        assert!(acquire(&web).is_ok() && acquire(&web).is_err(), "100 ms refill one operation");
 
         let other_connection = limits.caller_share("web");
-        assert!(enter(&other_connection).is_err(), "all connections of an identity share its limit");
+        assert!(
+            acquire(&other_connection).is_err(),
+            "all connections of an identity share its limit"
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn operation_counts_as_in_flight_until_its_guard_is_dropped() {
         let web_identity = LimitTarget::Identity(Some("web".into()));
-        let a = LimitTarget::Tenant(Some("a".into()));
-        let limits = limits(&[limit(web_identity, 0, 2, 0), limit(a, 0, 3, 0)]);
+        let tenant_a = LimitTarget::Tenant(Some("a".into()));
+        let limits = limits(&[limit(web_identity, 0, 2, 0), limit(tenant_a, 0, 3, 0)]);
         let connection = Mutex::default();
         let web = limits.caller_share("web");
         let other = limits.caller_share("other");
-        let enter =
+        let acquire =
             |caller_share, tenant| limits.try_acquire(caller_share, &connection, tenant, false);
 
-        let first = enter(&web, "a").expect("within the limits");
-        let _second = enter(&web, "a").expect("within the limits");
-        assert!(refusal_message(enter(&web, "b")).contains("\"web\" has reached its limit of 2"));
+        let first = acquire(&web, "a").expect("within the limits");
+        let _second = acquire(&web, "a").expect("within the limits");
+        assert!(refusal_message(acquire(&web, "b")).contains("\"web\" has reached its limit of 2"));
 
-        let _third = enter(&other, "a").expect("within the limits");
+        let _third = acquire(&other, "a").expect("within the limits");
         assert!(
-            refusal_message(enter(&other, "a")).contains("tenant \"a\" has reached its limit of 3")
+            refusal_message(acquire(&other, "a"))
+                .contains("tenant \"a\" has reached its limit of 3")
         );
-        assert!(enter(&other, "b").expect("no limit").is_none());
+        assert!(acquire(&other, "b").expect("no limit").is_none());
 
         drop(first);
-        let again = enter(&web, "a").expect("an operation has finished");
-        assert!(enter(&web, "b").is_err(), "the identity is at its limit again");
+        let fourth = acquire(&web, "a").expect("an operation has finished");
+        assert!(acquire(&web, "b").is_err(), "the identity is at its limit again");
 
-        drop(again);
-        assert!(enter(&web, "b").is_ok());
+        drop(fourth);
+        assert!(acquire(&web, "b").is_ok());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn revocations_are_refused_last() {
+    async fn revocations_are_accepted_beyond_the_limit() {
         for (per_second, in_flight) in [(10, 0), (0, 10)] {
             let limits = limits(&[limit(EVERY_IDENTITY, per_second, in_flight, 0)]);
             let connection = Mutex::default();
@@ -302,11 +306,15 @@ mod tests {
             }
             assert_eq!(guards.len(), 10);
 
-            let mut revoked = Vec::new();
+            let mut revocation_guards = Vec::new();
             while let Ok(guard) = limits.try_acquire(&web, &connection, "a", true) {
-                revoked.push(guard);
+                revocation_guards.push(guard);
             }
-            assert!(revoked.len() >= 10, "only {} revocations were accepted", revoked.len());
+            assert!(
+                revocation_guards.len() >= 10,
+                "only {} revocations were accepted",
+                revocation_guards.len()
+            );
         }
     }
 
@@ -366,12 +374,12 @@ mod tests {
         let limits = limits(&[limit(EVERY_IDENTITY, 0, 0, 1)]);
         let first = Mutex::default();
         let second = Mutex::default();
-        let enter = |name: &str, connection: &Mutex<_>| {
+        let acquire = |name: &str, connection: &Mutex<_>| {
             limits.try_acquire(&limits.caller_share(name), connection, "a", false)
         };
 
         for _ in 0..3 {
-            assert!(enter("web", &first).is_ok(), "a connection is counted only once");
+            assert!(acquire("web", &first).is_ok(), "a connection is counted only once");
         }
 
         let web = limits.caller_share("web");
@@ -379,9 +387,12 @@ mod tests {
             refusal_message(limits.try_acquire(&web, &second, "a", false))
                 .contains("1 connections")
         );
-        assert!(enter("other", &second).is_ok());
+        assert!(acquire("other", &second).is_ok());
 
         drop(first);
-        assert!(limits.try_acquire(&web, &second, "a", false).is_ok(), "the first connection was closed");
+        assert!(
+            limits.try_acquire(&web, &second, "a", false).is_ok(),
+            "the first connection was closed"
+        );
     }
 }

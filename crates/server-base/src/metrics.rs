@@ -200,12 +200,12 @@ impl Metrics {
         page.labeled(&list::BUILD_INFO, [(release::name(), 1)]);
         page.scalar(&list::START_TIME, self.started.0 as f64 / 1_000.0);
         page.scalar(&list::READY, u8::from(status.ready()));
-        status::problems(&mut page, &status.problems);
+        status::render_problems(&mut page, &status.problems);
 
         self.operations.render(&mut page);
         self.latencies.render(&mut page);
         let limit = self.limit.get();
-        let usage = |resource| limit.map_or(0, |limit| limit.node.usage(resource));
+        let usage = |resource| limit.map_or(0, |limit| limit.node_account.usage(resource));
         page.scalar(&list::OUTSTANDING, usage(Resource::Operations));
         self.http.render(&mut page);
 
@@ -225,7 +225,7 @@ impl Metrics {
 
         page.scalar(&list::CONNECTIONS, usage(Resource::Connections));
         page.scalar(&list::CONNECTIONS_OVER_LIMIT, limit.map_or(0, |limit| limit.excess()));
-        page.scalar(&list::CONNECTIONS_ACCEPTED, limit.map_or(0, |limit| limit.accepted()));
+        page.scalar(&list::CONNECTIONS_ACCEPTED, limit.map_or(0, |limit| limit.accepted_count()));
 
         self.render_protection(&mut page);
         self.watching.render(&mut page);

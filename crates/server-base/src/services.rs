@@ -69,7 +69,7 @@ impl Services {
             status.problems.insert(0, Problem::Stopping);
         }
 
-        let exceeded = self.metrics.limit.get().and_then(|limit| limit.exceeded());
+        let exceeded = self.metrics.limit.get().and_then(|limit| limit.exceeded_limit());
         let exhausted = |connections_max| Problem::ConnectionsExhausted { connections_max };
         status.problems.extend(exceeded.map(exhausted));
         status

@@ -150,7 +150,7 @@ async fn handle_request(
         Err(_) => return Problem::unknown_path(request.uri().path()).into_response(),
     };
 
-    let result = async {
+    let handling = async {
         let admitted = admit_request(endpoints, tenant.as_deref(), request, is_revocation).await?;
         if is_revocation {
             revoke::revoke(&admitted).await
@@ -158,7 +158,7 @@ async fn handle_request(
             introspect::introspect(&admitted).await
         }
     };
-    let mut response = result.await.unwrap_or_else(|error: OAuthError| error.into_response());
+    let mut response = handling.await.unwrap_or_else(|error: OAuthError| error.into_response());
     response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     response
 }
@@ -176,13 +176,13 @@ async fn admit_request(
         return Err(OAuthError::unsupported_media_type(FORM_TYPE));
     }
 
-    let deadline = json::request_timeout(&parts.headers).map_err(|_| OAuthError::deadline())?;
-    let deadline = received + deadline;
+    let timeout = json::request_timeout(&parts.headers).map_err(|_| OAuthError::deadline())?;
+    let deadline = received + timeout;
     let bytes = body::read(body, FORM_BYTES_MAX, deadline).await.map_err(|error| match error {
         BodyError::TooLarge => OAuthError::too_large(FORM_BYTES_MAX),
         BodyError::Incomplete => OAuthError::incomplete(),
     })?;
-    let form = Form::parse(&bytes).map_err(OAuthError::form)?;
+    let form = Form::parse(&bytes).map_err(OAuthError::invalid_form)?;
 
     let incoming = UnauthenticatedRequest {
         endpoints: &endpoints,
@@ -191,7 +191,7 @@ async fn admit_request(
         is_revocation,
         deadline,
     };
-    let client = check_authentication(incoming, authenticate(incoming, &form).await).await?;
+    let client = record_authentication(incoming, authenticate(incoming, &form).await).await?;
 
     // The tenant name was validated when the client was configured, so this can't fail.
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
@@ -210,9 +210,10 @@ async fn admit_request(
     let node = &endpoints.dispatcher.services().node;
     let deadline = if is_revocation { for_write(node, received, deadline)? } else { deadline };
 
-    let mut accepted =
+    let mut accept_headers =
         parts.headers.get_all(ACCEPT).iter().filter_map(|header| header.to_str().ok());
-    let wants_signed = accepted.any(|kinds| kinds.contains(introspect::SIGNED_TYPE));
+    let wants_signed =
+        accept_headers.any(|media_types| media_types.contains(introspect::SIGNED_TYPE));
     Ok(ClientRequest { endpoints, caller, client, tenant, form, wants_signed, deadline })
 }
 
@@ -220,16 +221,17 @@ async fn admit_request(
 /// unknown client.
 async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> AuthResult {
     let UnauthenticatedRequest { endpoints, tenant, request, deadline, .. } = incoming;
-    if let Some(signed) = form.get("client_assertion") {
+    if let Some(assertion_jwt) = form.get("client_assertion") {
         let has_other_method = form.get("client_secret").is_some()
             || request.headers.contains_key(AUTHORIZATION)
-            || form.get("client_assertion_type") != Some(assertion::TYPE);
+            || form.get("client_assertion_type") != Some(assertion::ASSERTION_TYPE);
         if has_other_method {
             return Err(OAuthError::two_methods());
         }
 
-        let client =
-            assertion::verify(incoming, signed, assertion::AssertionSource::InForm).await?.client;
+        let client = assertion::verify(incoming, assertion_jwt, assertion::AssertionSource::InForm)
+            .await?
+            .client;
         // A `client_id` in the form must name the same client as the assertion (RFC 7521 §4.2).
         let is_other_client =
             form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
@@ -247,21 +249,28 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
     };
 
     let caller = access::caller(&request.extensions);
-    let names = caller.names(endpoints.clients.now());
-    let find =
-        || endpoints.clients.authenticate(tenant, &request.headers, form, names, find_stored);
+    let certificate_names = caller.names(endpoints.clients.now());
+    let check_credentials = || {
+        endpoints.clients.authenticate(
+            tenant,
+            &request.headers,
+            form,
+            certificate_names,
+            find_stored,
+        )
+    };
 
-    match find() {
+    match check_credentials() {
         Err(error) if error.is_invalid_client() => {
             // Wait at least `CATCH_UP_TIMEOUT`, even past the caller's deadline. Otherwise a caller
             // could use a short deadline to abort the check without leaving an audit record.
             if let Err(failure) =
                 catch_up(node, deadline.max(Instant::now() + CATCH_UP_TIMEOUT)).await
             {
-                refuse_wrong_client(incoming).await;
+                audit_and_throttle_failure(incoming).await;
                 return Err(failure.into());
             }
-            find()
+            check_credentials()
         }
         client => client,
     }
@@ -270,23 +279,23 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
 /// Applies the side effects of an authentication, and returns its result unchanged. A failure is
 /// audited and delayed. On success, the connection is marked as identified, unless the client is
 /// public.
-async fn check_authentication(
+async fn record_authentication(
     incoming: UnauthenticatedRequest<'_>,
-    authenticated: AuthResult,
+    result: AuthResult,
 ) -> AuthResult {
-    match &authenticated {
-        Err(error) if error.is_invalid_client() => refuse_wrong_client(incoming).await,
+    match &result {
+        Err(error) if error.is_invalid_client() => audit_and_throttle_failure(incoming).await,
         // A public client proves nothing about the caller, because anyone may know its id.
         Ok(client) if client.kind != oauth_client::OauthKind::Public => {
             access::caller(&incoming.request.extensions).remote.mark_identified();
         }
         _ => {}
     }
-    authenticated
+    result
 }
 
 /// Writes a failed authentication to the audit log, and delays its response.
-async fn refuse_wrong_client(incoming: UnauthenticatedRequest<'_>) {
+async fn audit_and_throttle_failure(incoming: UnauthenticatedRequest<'_>) {
     let UnauthenticatedRequest { endpoints, tenant, request, .. } = incoming;
     let message = "unknown client id, or wrong secret";
     let failure = Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, message);
@@ -315,7 +324,7 @@ impl ClientRequest {
     /// Parses the form's token as a native or opaque token, keeping only its digest. Returns `None`
     /// if it can't be a token of this tenant.
     fn token(&self) -> Result<Option<v1::PresentedToken>, OAuthError> {
-        let text = self.form.get("token").ok_or_else(|| OAuthError::missing("token"))?;
+        let text = self.form.get("token").ok_or_else(|| OAuthError::missing_parameter("token"))?;
         if !text.starts_with(PREFIX) {
             let opaque = opaque_digest(text).map(Presented::Opaque);
             return Ok(opaque.map(|opaque| encode::presented(&opaque, None)));
@@ -331,7 +340,7 @@ impl ClientRequest {
     }
 
     /// Whether the token was sent with surrounding characters, such as quotes.
-    fn is_pasted(&self) -> bool {
+    fn token_has_paste_artifacts(&self) -> bool {
         self.form.get("token").is_some_and(check::has_paste_artifacts)
     }
 

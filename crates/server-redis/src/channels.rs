@@ -78,20 +78,20 @@ impl Channels {
     }
 
     /// Returns how many subscribers of this node would receive a message.
-    pub(crate) fn receivers(&self, tenant: &TenantId, message: &ChannelMessage) -> usize {
+    pub(crate) fn count_receivers(&self, tenant: &TenantId, message: &ChannelMessage) -> usize {
         self.for_tenant(tenant)
-            .map_or(0, |channels| channels.subscriptions.lock().receivers(message))
+            .map_or(0, |channels| channels.subscriptions.lock().count_receivers(message))
     }
 
     /// Creates a subscriber without subscriptions for a connection.
     pub(crate) fn join(
         self: &Arc<Self>,
         tenant: &TenantId,
-        number: u64,
+        connection_id: u64,
         memory: Claim,
     ) -> Subscriber {
-        let mailbox = Arc::new(Mailbox::new(tenant.clone(), number));
-        self.mailboxes.lock().insert(number, Arc::clone(&mailbox));
+        let mailbox = Arc::new(Mailbox::new(tenant.clone(), connection_id));
+        self.mailboxes.lock().insert(connection_id, Arc::clone(&mailbox));
 
         let mut tenants = self.tenants.lock();
         let tenant_channels = tenants.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -232,7 +232,7 @@ impl Subscriber {
         }
 
         let mut subscriptions = self.tenant_channels.subscriptions.lock();
-        subscriptions.check(kind, name)?;
+        subscriptions.check_pattern_limits(kind, name)?;
         self.memory.add(SUBSCRIPTION_BYTES + name.len())?;
 
         let name = Bytes::copy_from_slice(name);
@@ -264,7 +264,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        self.channels.mailboxes.lock().remove(&self.mailbox.number);
+        self.channels.mailboxes.lock().remove(&self.mailbox.connection_id);
         let mut subscriptions = self.tenant_channels.subscriptions.lock();
         for kind in TopicKind::ALL {
             self.topics(kind)

@@ -86,7 +86,7 @@ const UNSUPPORTED_COMMANDS: [(&str, &str); 4] = [
 ];
 
 /// Lowercases a command name or option for comparison.
-pub(crate) fn lower(word: &[u8]) -> String {
+pub(crate) fn to_lowercase(word: &[u8]) -> String {
     String::from_utf8_lossy(word).to_ascii_lowercase()
 }
 

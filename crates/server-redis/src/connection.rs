@@ -39,8 +39,8 @@ use tokio::time::Instant;
 use tonic::transport::server::Connected as _;
 
 use crate::channels::Subscriber;
-use crate::command_table::{self, lower};
-use crate::connection::eval::{EVAL, is_script};
+use crate::command_table::{self, to_lowercase};
+use crate::connection::eval::{EVAL_COMMANDS, is_script};
 use crate::connection::key_commands::CommandGroup;
 use crate::connection::many_keys::may_need_parts;
 use crate::connection::output::Output;
@@ -60,7 +60,7 @@ const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached: use another n
 /// The error for a client that must log in first.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 /// Maximum requests per batch.
-const REQUESTS_MAX: usize = 1_000;
+const BATCH_REQUESTS_MAX: usize = 1_000;
 /// The size of one read from the socket, in bytes.
 const READ_BYTES: usize = 16 * 1024;
 /// How many bytes of pipelined requests are read ahead while a script waits or runs. Reading ahead
@@ -85,16 +85,16 @@ pub(super) struct Session {
     /// The client library's name, from `CLIENT SETINFO`.
     pub(super) library: String,
     /// The open transaction, if any.
-    pub(super) queue: Option<Transaction>,
+    pub(super) transaction: Option<Transaction>,
     pub(super) watched: WatchedKeys,
     /// Whether the connection is closed after the current reply.
     pub(super) should_close: bool,
     pub(super) disconnect: DisconnectFlag,
     /// When the current requests were read.
-    received: Instant,
+    received_at: Instant,
     /// Permits for pipelined scripts that were admitted but have not run yet. They are kept so that
     /// no script counts twice towards the rate limits.
-    admitted: Vec<Permit>,
+    pending_permits: Vec<Permit>,
     /// The connection's subscriptions, if any.
     subscriber: Option<Subscriber>,
 }
@@ -113,12 +113,12 @@ impl Session {
             connection_id,
             name: Bytes::new(),
             library: String::new(),
-            queue: None,
+            transaction: None,
             watched: WatchedKeys::default(),
             should_close: false,
             disconnect: DisconnectFlag::default(),
-            received: Instant::now(),
-            admitted: Vec::new(),
+            received_at: Instant::now(),
+            pending_permits: Vec::new(),
             subscriber: None,
         }
     }
@@ -131,7 +131,7 @@ impl Session {
         self.db = 0;
         self.version = Version::Two;
         self.name = Bytes::new();
-        self.queue = None;
+        self.transaction = None;
         self.watched = WatchedKeys::default();
     }
 
@@ -148,7 +148,7 @@ impl Session {
             return;
         }
 
-        let mut requests = RequestParser::default();
+        let mut parser = RequestParser::default();
         let mut buffer = BytesMut::new();
         // Counts the input buffer towards the memory limit. The claim grows to the size of the
         // largest incomplete request.
@@ -159,8 +159,8 @@ impl Session {
             // Parse all complete requests that are already in the buffer.
             let mut batch = Vec::new();
             let mut fatal_error = None;
-            while batch.len() < REQUESTS_MAX {
-                match requests.next(&mut buffer) {
+            while batch.len() < BATCH_REQUESTS_MAX {
+                match parser.next(&mut buffer) {
                     Ok(Some(request)) => batch.push(request),
                     Ok(None) => break,
                     Err(error) => {
@@ -170,10 +170,10 @@ impl Session {
                 }
             }
 
-            let incomplete = buffer.len() + requests.buffered_bytes();
-            if batch.is_empty() && incomplete > input_memory.bytes() {
-                fatal_error =
-                    fatal_error.or(input_memory.resize(self.tenant.as_ref(), incomplete).err());
+            let incomplete_bytes = buffer.len() + parser.buffered_bytes();
+            if batch.is_empty() && incomplete_bytes > input_memory.bytes() {
+                fatal_error = fatal_error
+                    .or(input_memory.resize(self.tenant.as_ref(), incomplete_bytes).err());
             }
 
             // No request is complete: wait for more input, a Pub/Sub message, or shutdown.
@@ -189,7 +189,7 @@ impl Session {
                     read = out.connection.read_buf(&mut buffer) => read,
                     () = self.wait_for_messages() => continue,
                 };
-                self.received = Instant::now();
+                self.received_at = Instant::now();
                 match read {
                     Ok(1..) => continue,
                     _ => return,
@@ -206,7 +206,7 @@ impl Session {
                 self.server.services.get().map(|services| services.track_operations(batch.len()));
             let mut result = self.handle_requests(batch, &mut buffer, &mut out).await;
             if let Some(error) = fatal_error {
-                result = result.and(self.reply(&mut out, error.into()).await);
+                result = result.and(self.send_reply(&mut out, error.into()).await);
                 self.should_close = true;
             }
             if result.is_err() || out.send().await.is_err() || self.should_close {
@@ -215,7 +215,7 @@ impl Session {
                 return;
             }
 
-            if input_memory.bytes() > READ_BYTES && requests.buffered_bytes() == 0 {
+            if input_memory.bytes() > READ_BYTES && parser.buffered_bytes() == 0 {
                 // Replace the buffer, which would otherwise keep the capacity of the largest
                 // request.
                 buffer = BytesMut::from(&buffer[..]);
@@ -252,7 +252,7 @@ impl Session {
                 }
             };
 
-            let name = lower(&words[0]);
+            let name = to_lowercase(&words[0]);
             let args = &words[1..];
             if let Some(reply) = self.subscriber_reply(&name, args) {
                 group.push_reply(reply);
@@ -261,12 +261,12 @@ impl Session {
 
             // A command on keys joins the open transaction or the current group.
             if let Some(spec) = RedisCommandSpec::find(&name) {
-                match &mut self.queue {
+                match &mut self.transaction {
                     Some(_) if is_oversized => {
                         let bytes = words.iter().map(Bytes::len).sum();
                         group.push_reply(self.refuse_too_large(words.len(), bytes));
                     }
-                    Some(queue) => group.push_reply(queue.push(spec, &words)),
+                    Some(transaction) => group.push_reply(transaction.push(spec, &words)),
                     None if is_oversized || may_need_parts(&name, args) => {
                         self.run_group(&mut group, out).await?;
                         self.run_multi_key(spec, args, out).await?;
@@ -290,11 +290,11 @@ impl Session {
                 while !commands.is_empty() && !self.should_close {
                     commands = &commands[self.run_script_commands(commands, buffer, out).await?..];
                 }
-            } else if let (Some(change), None) = (subscription_command(&name), &self.queue) {
+            } else if let (Some(change), None) = (subscription_command(&name), &self.transaction) {
                 self.change_subscriptions(&name, change, args, out).await?;
             } else {
                 let reply = self.dispatch_command(&name, args).await;
-                self.reply(out, reply).await?;
+                self.send_reply(out, reply).await?;
             }
 
             if self.should_close {
@@ -305,8 +305,8 @@ impl Session {
     }
 
     fn refuse_too_large(&mut self, words: usize, bytes: usize) -> RedisAnswer {
-        match &mut self.queue {
-            Some(queue) => queue.refuse(too_large(words, bytes)),
+        match &mut self.transaction {
+            Some(transaction) => transaction.refuse(too_large(words, bytes)),
             None => too_large(words, bytes).into(),
         }
     }
@@ -336,7 +336,7 @@ impl Session {
             if let Some(replies) = self.run_script_batch(commands).await {
                 return replies;
             }
-            let name = lower(&commands[0][0]);
+            let name = to_lowercase(&commands[0][0]);
             let args = &commands[0][1..];
             vec![self.dispatch_command(&name, args).await]
         };
@@ -349,7 +349,7 @@ impl Session {
 
         let count = replies.len();
         for reply in replies {
-            self.reply(out, reply).await?;
+            self.send_reply(out, reply).await?;
         }
 
         self.should_close |= disconnect.has_stopped_script();
@@ -370,7 +370,7 @@ impl Session {
                 Err(error) => {
                     if name == "exec" {
                         // Discard the transaction, or all following commands would be queued in it.
-                        self.queue = None;
+                        self.transaction = None;
                         self.watched = WatchedKeys::default();
                     }
                     Err(error)
@@ -378,7 +378,7 @@ impl Session {
                 Ok(tenant) => match name {
                     "exec" => self.exec(&tenant).await,
                     "watch" => self.watch(&tenant, args).await,
-                    _ if EVAL.contains(&name) => self.eval(&tenant, name, args).await,
+                    _ if EVAL_COMMANDS.contains(&name) => self.eval(&tenant, name, args).await,
                     "scan" | "keys" | "dbsize" | "randomkey" => {
                         self.scan(&tenant, name, args).await
                     }
@@ -395,7 +395,7 @@ impl Session {
             },
         };
 
-        if name == "watch" && self.queue.is_none() && result.is_err() {
+        if name == "watch" && self.transaction.is_none() && result.is_err() {
             // `WATCH` failed, but the client may already have pipelined its transaction. Make that
             // transaction abort instead of running unguarded.
             self.watched.is_changed = true;
@@ -447,7 +447,7 @@ impl Session {
         password: &[u8],
     ) -> Result<TenantId, RedisError> {
         let deadline = Instant::now() + COMMAND_TIMEOUT;
-        let node = self.server.serving()?.node.clone();
+        let node = self.server.services_if_serving()?.node.clone();
         let access = &self.server.access;
         let requested = std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
         let requested = requested.filter(|requested| requested.as_str() != DEFAULT_TENANT);
@@ -484,9 +484,9 @@ impl Session {
         let caller = Arc::new(Caller::with_key(password, &self.slot.remote));
         let admission = &self.server.services()?.admission;
         let action = Action::method(METHOD);
-        let admitted =
+        let admission_result =
             admission.admit_after_catch_up(&caller, requested.as_ref(), action, deadline).await;
-        admitted.map_err(failure_to_error)?;
+        admission_result.map_err(failure_to_error)?;
 
         let tenant = match requested {
             Some(requested) => requested,

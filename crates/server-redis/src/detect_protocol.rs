@@ -17,7 +17,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tonic::transport::server::Connected as _;
 
-use crate::command_table::{is_redis_command, lower};
+use crate::command_table::{is_redis_command, to_lowercase};
 use crate::connection::Session;
 use crate::server::RedisServer;
 
@@ -55,15 +55,15 @@ pub fn detect_protocol(
 fn spawn_detection(
     connection: Connection,
     server: Arc<RedisServer>,
-    others: mpsc::Sender<Connection>,
+    handoff: mpsc::Sender<Connection>,
 ) {
-    tokio::spawn(detect_and_serve(connection, server, others));
+    tokio::spawn(detect_and_serve(connection, server, handoff));
 }
 
 async fn detect_and_serve(
     mut connection: Connection,
     server: Arc<RedisServer>,
-    others: mpsc::Sender<Connection>,
+    handoff: mpsc::Sender<Connection>,
 ) {
     let mut closing = server.closing.clone();
     let slot = connection.connect_info();
@@ -100,7 +100,7 @@ async fn detect_and_serve(
         Ok(false) => {
             // Sending fails only if the gRPC and HTTP server has stopped. That closes the
             // connection.
-            let _ = others.send(connection).await;
+            let _ = handoff.send(connection).await;
         }
         // The caller has disconnected, or has timed out without sending anything.
         Err(_) => {}
@@ -129,7 +129,7 @@ fn is_redis(start: &[u8]) -> Option<bool> {
 
     let is_in_name = |byte: &&u8| byte.is_ascii_alphabetic() || b"._".contains(byte);
     let name_bytes = start.iter().take(NAME_BYTES_MAX).take_while(is_in_name).count();
-    let name = lower(&start[..name_bytes]);
+    let name = to_lowercase(&start[..name_bytes]);
     let rest = &start[name_bytes..];
 
     let is_command = RedisCommandSpec::find(&name).is_some() || is_redis_command(&name);
@@ -158,8 +158,8 @@ mod tests {
         for (line, expected) in
             http.map(|line| (line, false)).iter().chain(&redis.map(|line| (line, true)))
         {
-            let found = (1..=line.len()).find_map(|len| is_redis(&line.as_bytes()[..len]));
-            assert_eq!(found, Some(*expected), "{line:.40}");
+            let detected = (1..=line.len()).find_map(|len| is_redis(&line.as_bytes()[..len]));
+            assert_eq!(detected, Some(*expected), "{line:.40}");
         }
     }
 }

@@ -32,7 +32,7 @@ use mlua::{
 
 use crate::command_table::{REDIS_VERSION, REDIS_VERSION_NUMBER};
 use budget::SCRIPT_MEMORY_BYTES_MAX;
-pub(crate) use budget::{DisconnectFlag, SLOW_SCRIPT_THRESHOLD, ScriptBudget, thread_time};
+pub(crate) use budget::{DisconnectFlag, SLOW_SCRIPT_THRESHOLD, ScriptBudget, thread_cpu_time};
 
 /// The number of Lua instructions between budget checks. It is small, because a single instruction
 /// can compare megabytes, and a dozen instructions can build such long strings.
@@ -84,7 +84,10 @@ impl Interpreter {
         let globals = lua.globals();
         let pcall = globals.get("pcall")?;
 
-        globals.set("redis", globals::read_only(&lua, &library(&lua, budget, commands)?)?)?;
+        globals.set(
+            "redis",
+            globals::read_only(&lua, &create_redis_library(&lua, budget, commands)?)?,
+        )?;
         let environment = globals::create_environment(&lua, &globals, budget)?;
         let compiled = lua.create_table()?;
 
@@ -173,7 +176,7 @@ fn error_reply(text: &str) -> RedisAnswer {
 }
 
 /// Builds the `redis` table that scripts call.
-fn library(
+fn create_redis_library(
     lua: &Lua,
     budget: &Rc<ScriptBudget>,
     commands: &CommandCallback,

@@ -39,7 +39,7 @@ pub(crate) async fn propose(
     let node = &services.node;
     run.steps.iter().try_for_each(|step| check_level(node, step))?;
     if run.db != RunKeys::SCRIPTS_DB {
-        subjects.add_to(&mut run, node, tenant);
+        subjects.attach_rules(&mut run, node, tenant);
     }
 
     let started = Instant::now();

@@ -106,7 +106,7 @@ impl Job {
     }
 
     /// Returns the first key that the job's scripts declare.
-    fn key(&self) -> Bytes {
+    fn first_key(&self) -> Bytes {
         let key = self.items.iter().find_map(|item| match item {
             Item::Script(script) => script.keys.first().cloned(),
             _ => None,
@@ -124,7 +124,7 @@ struct QueuedJobs {
     may_relay: bool,
     /// Sends back the results of the leading jobs that have run. An empty list tells the connection
     /// to schedule the jobs again.
-    results: oneshot::Sender<Vec<GuardedResult>>,
+    result_sender: oneshot::Sender<Vec<GuardedResult>>,
 }
 
 /// Identifies a job queue by tenant, database and first key.
@@ -137,7 +137,7 @@ pub(crate) struct Scripts {
     channels: Arc<Channels>,
     pub(crate) cache: Mutex<ScriptCache>,
     /// The job queue of each key. An entry exists as long as its worker runs.
-    waiting: Mutex<HashMap<QueueKey, VecDeque<QueuedJobs>>>,
+    queues: Mutex<HashMap<QueueKey, VecDeque<QueuedJobs>>>,
     contended: ContendedKeys,
     threads: ScriptThreads,
 }
@@ -153,7 +153,7 @@ impl Scripts {
             subjects,
             channels,
             cache: Mutex::default(),
-            waiting: Mutex::default(),
+            queues: Mutex::default(),
             contended: ContendedKeys::default(),
             threads: ScriptThreads::default(),
         })
@@ -180,19 +180,19 @@ impl Scripts {
         jobs: Vec<Job>,
         mut may_relay: bool,
     ) -> Vec<GuardedResult> {
-        let Some(queue_key) = jobs.first().map(|job| (tenant.clone(), db, job.key())) else {
+        let Some(queue_key) = jobs.first().map(|job| (tenant.clone(), db, job.first_key())) else {
             return Vec::new();
         };
 
         // Stop at the first job whose key is different and is either contended or has its own
         // queue. It would conflict with the other jobs on that key.
         let may_join = |job: &Job| {
-            let job_key = (tenant.clone(), db, job.key());
+            let job_key = (tenant.clone(), db, job.first_key());
             job_key == queue_key
-                || !self.contended.has(&job_key) && !self.waiting.lock().contains_key(&job_key)
+                || !self.contended.has(&job_key) && !self.queues.lock().contains_key(&job_key)
         };
         let mut jobs: Vec<Arc<Job>> = jobs.into_iter().take_while(may_join).map(Arc::new).collect();
-        let same_key_count = jobs.iter().take_while(|job| job.key() == queue_key.2).count();
+        let same_key_count = jobs.iter().take_while(|job| job.first_key() == queue_key.2).count();
 
         loop {
             if may_relay && self.contended.has(&queue_key) {
@@ -204,11 +204,11 @@ impl Scripts {
                 }
             }
 
-            let (results, receiver) = oneshot::channel();
+            let (result_sender, receiver) = oneshot::channel();
             self.enqueue(
                 services,
                 &queue_key,
-                QueuedJobs { jobs: jobs.clone(), may_relay, results },
+                QueuedJobs { jobs: jobs.clone(), may_relay, result_sender },
             );
             match receiver.await {
                 // The worker asks for rescheduling. Retry with only the jobs on this queue's key.
@@ -224,11 +224,11 @@ impl Scripts {
     }
 
     fn enqueue(self: &Arc<Self>, services: &Arc<Services>, queue_key: &QueueKey, jobs: QueuedJobs) {
-        let mut waiting = self.waiting.lock();
-        let is_first = !waiting.contains_key(queue_key);
-        waiting.entry(queue_key.clone()).or_default().push_back(jobs);
+        let mut queues = self.queues.lock();
+        let needs_worker = !queues.contains_key(queue_key);
+        queues.entry(queue_key.clone()).or_default().push_back(jobs);
 
-        if is_first {
+        if needs_worker {
             // The worker also runs other clients' scripts, so it must outlive this request.
             let scripts = Arc::clone(self);
             let services = Arc::clone(services);

@@ -44,7 +44,7 @@ pub struct RedisServer {
     pub(crate) full_scans: Shares<TenantId>,
     /// The cached `INFO keyspace` section of each large tenant, and the time when it was computed.
     pub(crate) keyspaces: Mutex<BTreeMap<TenantId, (Instant, String)>>,
-    connections: AtomicU64,
+    last_connection_id: AtomicU64,
 }
 
 impl RedisServer {
@@ -74,7 +74,7 @@ impl RedisServer {
             pinned,
             full_scans: Shares::new(FULL_SCANS_MAX),
             keyspaces: Mutex::default(),
-            connections: AtomicU64::new(0),
+            last_connection_id: AtomicU64::new(0),
         })
     }
 
@@ -90,7 +90,7 @@ impl RedisServer {
     }
 
     /// Returns whether a call that another node has relayed is a request to run Redis scripts.
-    pub fn is_relayed(call: &[u8]) -> bool {
+    pub fn is_script_call(call: &[u8]) -> bool {
         relay::is_call(call)
     }
 
@@ -112,7 +112,7 @@ impl RedisServer {
 
     /// Returns the node's services, or an error if the node is starting or draining. Commands that
     /// bypass admission control use this check instead.
-    pub(crate) fn serving(&self) -> Result<&Arc<Services>, RedisError> {
+    pub(crate) fn services_if_serving(&self) -> Result<&Arc<Services>, RedisError> {
         let services = self.services()?;
         services.admission.check_not_draining().map_err(failure_to_error)?;
         Ok(services)
@@ -120,6 +120,6 @@ impl RedisServer {
 
     /// Allocates an id for a new connection.
     pub(crate) fn next_connection_id(&self) -> u64 {
-        self.connections.fetch_add(1, Ordering::Relaxed) + 1
+        self.last_connection_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 }

@@ -32,12 +32,12 @@ impl SessionSubjects {
     }
 
     /// Returns whether a rule with `names=unique` matches this key name in any tenant.
-    pub(crate) fn may_close(&self, name: &[u8]) -> bool {
+    pub(crate) fn matches_unique_name_rule(&self, name: &[u8]) -> bool {
         self.0.iter().any(|(_, rule)| rule.closes_names && name.starts_with(rule.prefix.as_bytes()))
     }
 
     /// Attaches the tenant's rules to a command, in the form that the cluster level supports.
-    pub(crate) fn add_to(&self, run: &mut RunKeys, node: &Node, tenant: &TenantId) {
+    pub(crate) fn attach_rules(&self, run: &mut RunKeys, node: &Node, tenant: &TenantId) {
         let mut rules = self.rules_for(tenant);
         if rules.is_empty() {
             return;
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     /// Parses a Redis command, and returns the owners that are found in the values it writes.
-    fn subjects(line: &[&str]) -> Vec<String> {
+    fn resolved_owners(line: &[&str]) -> Vec<String> {
         let setting = SessionSubjects::new(&["passport.user".to_owned(), "userId".to_owned()]);
         let args: Vec<_> = line.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
         let step = RedisCommandSpec::find(line[0]).expect("a command").parse(&args[1..], 0);
@@ -102,14 +102,14 @@ mod tests {
     #[test]
     fn node_resolves_owners_during_an_upgrade() {
         let session = r#"{"cookie":{"maxAge":null},"passport":{"user":"alice"}}"#;
-        assert_eq!(subjects(&["set", "s", session]), ["alice"]);
-        assert_eq!(subjects(&["set", "s", r#"{"userId":7}"#]), ["7"]);
-        assert_eq!(subjects(&["hset", "s", "data", session]), ["alice"]);
-        assert_eq!(subjects(&["hset", "s", "userId", "alice"]), ["alice"]);
+        assert_eq!(resolved_owners(&["set", "s", session]), ["alice"]);
+        assert_eq!(resolved_owners(&["set", "s", r#"{"userId":7}"#]), ["7"]);
+        assert_eq!(resolved_owners(&["hset", "s", "data", session]), ["alice"]);
+        assert_eq!(resolved_owners(&["hset", "s", "userId", "alice"]), ["alice"]);
 
         for other in ["", "alice", "{", r#"{"user":"alice"}"#, r#"{"userId":{"id":7}}"#] {
-            assert!(subjects(&["set", "s", other]).is_empty(), "{other}");
+            assert!(resolved_owners(&["set", "s", other]).is_empty(), "{other}");
         }
-        assert!(subjects(&["get", "s"]).is_empty());
+        assert!(resolved_owners(&["get", "s"]).is_empty());
     }
 }

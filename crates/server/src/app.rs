@@ -43,7 +43,7 @@ pub const RELOADABLE_SETTINGS: [&str; 2] = ["limits", "access_operators"];
 /// A server that is ready to run.
 pub struct App {
     parts: Components,
-    starting: StartingNode,
+    starting_node: StartingNode,
     incoming: accept::Incoming,
     client_addr: SocketAddr,
     /// The reason why the node is not ready, or `None` while it serves.

@@ -119,25 +119,25 @@ impl Backups {
 
     /// Runs backup rounds whenever this node is the leader. Never returns.
     pub(crate) async fn run(mut self, services: Arc<Services>) {
-        let mut next = Instant::now();
+        let mut next_round_at = Instant::now();
         loop {
             let status = services.node.status();
             if status.leader != Some(status.node) {
                 // Only the leader reports backup problems. A new leader runs a round at once.
                 self.metrics.backup_troubles.lock().clear();
-                next = Instant::now();
-            } else if Instant::now() >= next {
+                next_round_at = Instant::now();
+            } else if Instant::now() >= next_round_at {
                 // `object_store` panics on some malformed addresses and credentials.
                 let result = AssertUnwindSafe(self.run_round(&services.node)).catch_unwind().await;
                 let result =
                     result.unwrap_or_else(|_| Err("a step panicked: see its log".to_owned()));
 
                 // Run again when the next backup is due, but after `round_delay` at the latest.
-                let age =
+                let newest_age_ms =
                     result.as_ref().map_or(0, |name| SystemClock.wall().since(name.started_at).0);
-                let due_in = Duration::from_millis(self.interval.0.saturating_sub(age));
-                next = Instant::now() + due_in.min(self.round_delay);
-                self.report(result.err());
+                let due_in = Duration::from_millis(self.interval.0.saturating_sub(newest_age_ms));
+                next_round_at = Instant::now() + due_in.min(self.round_delay);
+                self.report_round(result.err());
             }
 
             sleep(SCHEDULE_POLL_INTERVAL).await;
@@ -148,18 +148,18 @@ impl Backups {
     async fn run_round(&mut self, node: &Node) -> Result<BackupName, BackupError> {
         let listed = self.archive.list(node.cluster()).await;
         // If the bucket no longer exists, the backups that were known are gone, too.
-        if listed.as_ref().is_err_and(|error| bucket::is_missing(error)) {
+        if listed.as_ref().is_err_and(|error| bucket::is_missing_bucket_error(error)) {
             self.inventory = Inventory::default();
         }
         self.inventory.update(listed?);
         self.read_passphrase().await?;
 
-        let recent = self.recent_backup(node).await;
+        let recent = self.ensure_recent_backup(node).await;
         match &recent {
             Ok(name) => {
                 self.round_delay = ROUND_INTERVAL;
                 self.delete_old(*name).await;
-                self.try_to_restore(node, *name).await;
+                self.run_trial_restore_if_due(node, *name).await;
             }
             Err(_) => self.find_readable_backup(node).await,
         }
@@ -192,7 +192,7 @@ impl Backups {
 
     /// Returns a backup that is younger than `backup_every_s` and can be decrypted with the current
     /// key. Creates such a backup if none exists.
-    async fn recent_backup(&mut self, node: &Node) -> Result<BackupName, BackupError> {
+    async fn ensure_recent_backup(&mut self, node: &Node) -> Result<BackupName, BackupError> {
         let now = SystemClock.wall();
         for name in self.inventory.newest_first() {
             // Ignore backups dated in the future: they come from a clock that was ahead.
@@ -232,9 +232,9 @@ impl Backups {
         self.round_delay = (2 * self.round_delay).min(FAILURE_BACKOFF_MAX);
         // Delete the damaged backup, or the next leader would count it towards `backup_keep`.
         if self.keep > 0
-            && let Err(why) = self.archive.remove(name).await
+            && let Err(reason) = self.archive.remove(name).await
         {
-            warn!(why, "a damaged backup can't be deleted");
+            warn!(why = reason, "a damaged backup can't be deleted");
         }
         Err(format!("{name} was stored, but what the storage returns for it {finding}"))
     }
@@ -259,21 +259,21 @@ impl Backups {
     /// operator learns whether any usable backup is left.
     async fn find_readable_backup(&mut self, node: &Node) {
         let mut names = self.inventory.newest_first();
-        names.retain(|name| self.inventory.finding(*name).is_some_and(Finding::may_open));
+        names.retain(|name| self.inventory.finding(*name).is_some_and(Finding::may_be_restorable));
         for name in names.into_iter().take(FAILURES_MAX) {
             match self.read_back(node, name).await {
                 // Deleting old backups may free the space that a new one needs.
                 Ok(Finding::Intact { .. }) => return self.delete_old(name).await,
                 Ok(_) => {}
-                Err(why) => debug!(why, "an older backup can't be read back"),
+                Err(reason) => debug!(why = reason, "an older backup can't be read back"),
             }
         }
     }
 
     /// Deletes the backups that exceed `backup_keep` and are older than the `verified` backup.
-    async fn delete_old(&mut self, opened: BackupName) {
+    async fn delete_old(&mut self, verified: BackupName) {
         let mut failures = Vec::new();
-        for name in self.inventory.superseded(opened, self.keep) {
+        for name in self.inventory.superseded(verified, self.keep) {
             match self.archive.remove(name).await {
                 Ok(()) => self.inventory.remove(name),
                 Err(reason) => failures.push(reason),
@@ -290,26 +290,28 @@ impl Backups {
     }
 
     /// Restores the backup `name` into a scratch directory, if a trial restore is due.
-    async fn try_to_restore(&mut self, node: &Node, name: BackupName) {
+    async fn run_trial_restore_if_due(&mut self, node: &Node, name: BackupName) {
         if Instant::now() < self.trial.0 {
             return;
         }
 
-        let result = self.archive.try_to_restore(node, name, &self.keys).await;
+        let result = self.archive.run_trial_restore(node, name, &self.keys).await;
         if result.is_ok() {
             self.metrics.backup_trial_ms.store(SystemClock.wall().0, Ordering::Relaxed);
         }
 
-        let next = Instant::now()
+        let next_trial_at = Instant::now()
             + if result.is_ok() { TRIAL_RESTORE_INTERVAL } else { FAILURE_BACKOFF_MAX };
-        self.trial = (next, result.map_err(|reason| format!("{name} can't be restored: {reason}")));
+        self.trial =
+            (next_trial_at, result.map_err(|reason| format!("{name} can't be restored: {reason}")));
     }
 
     /// Checks that this node has the keys of the backups that it has not read yet.
     async fn check_keys(&mut self) {
         for name in self.inventory.unread().into_iter().take(KEY_CHECKS_MAX) {
             let finding = self.archive.check_key(name, &self.keys).await;
-            let finding = finding.inspect_err(|why| debug!(why, "a backup's key can't be checked"));
+            let finding = finding
+                .inspect_err(|reason| debug!(why = reason, "a backup's key can't be checked"));
             if let Ok(damage @ Finding::Damaged { .. }) = &finding {
                 warn!("the backup {name} {damage}");
             }
@@ -325,7 +327,7 @@ impl Backups {
     }
 
     /// Updates the backup metrics and the reported problems after a round.
-    fn report(&self, failure: Option<BackupError>) {
+    fn report_round(&self, failure: Option<BackupError>) {
         // While rounds fail, the storage may have lost backups, so old verifications expire.
         let max_age = match failure {
             Some(_) => 2 * Duration::from_millis(self.interval.0).max(ROUND_INTERVAL),

@@ -31,7 +31,7 @@ struct PortTls {
     key: &'static str,
     port: Option<Arc<Port>>,
     /// Whether the last reload failed, leaving the old certificate in use.
-    stale: AtomicBool,
+    is_stale: AtomicBool,
 }
 
 impl Certificates {
@@ -41,7 +41,7 @@ impl Certificates {
         let open_port = |key, callers, mode, files| {
             let open = || Port::open(mode, settings.min_version, callers, files);
             let port = (mode != Mode::Off).then(open).transpose().map_err(|error| (key, error))?;
-            Ok(PortTls { key, port, stale: AtomicBool::new(false) })
+            Ok(PortTls { key, port, is_stale: AtomicBool::new(false) })
         };
 
         Ok(Self(Arc::new([
@@ -64,7 +64,7 @@ impl Certificates {
             let Some(port) = &tls.port else { continue };
             match port.reload() {
                 Ok(changed) => {
-                    tls.stale.store(false, Ordering::Release);
+                    tls.is_stale.store(false, Ordering::Release);
                     if changed {
                         let names = port.certificate().names.to_list_text();
                         info!(port = tls.key, names, "the new certificate is in use");
@@ -73,7 +73,7 @@ impl Certificates {
                 Err(error) => {
                     let error = error_chain(&error);
                     // Log only the first of several consecutive failures.
-                    if !tls.stale.swap(true, Ordering::AcqRel) {
+                    if !tls.is_stale.swap(true, Ordering::AcqRel) {
                         error!(
                             port = tls.key,
                             error, "the new certificate can't be used, so the old one stays in use"
@@ -95,7 +95,7 @@ impl Certificates {
     pub(crate) fn in_use(&self) -> impl Iterator<Item = (&'static str, Certificate, bool)> {
         self.0.iter().filter_map(|tls| {
             let certificate = tls.port.as_ref()?.certificate();
-            Some((tls.key, certificate, tls.stale.load(Ordering::Acquire)))
+            Some((tls.key, certificate, tls.is_stale.load(Ordering::Acquire)))
         })
     }
 }

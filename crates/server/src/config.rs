@@ -30,7 +30,7 @@ use std::path::PathBuf;
 
 pub use crate::process::logging::LogFormat;
 pub use check::Fault;
-pub(crate) use check::cluster_id;
+pub(crate) use check::parse_cluster_id;
 pub use explain::{ConfigReport, Source};
 pub use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 pub use jeton_server_api::grpc::admin::address::address_problem;
@@ -478,9 +478,13 @@ impl Config {
 
             // Comment out a value that is derived from another setting, such as `heartbeat_ms`. If
             // the file set it, changing `timing` would no longer affect it.
-            let unset = defaults.shown(key.name).is_none_or(|value| value.is_empty());
+            let is_derived = defaults.shown(key.name).is_none_or(|value| value.is_empty());
             let value = resolved.shown(key.name).unwrap_or_default();
-            file.push_str(&format!("{}{} = {value}\n", if unset { "# " } else { "" }, key.name));
+            file.push_str(&format!(
+                "{}{} = {value}\n",
+                if is_derived { "# " } else { "" },
+                key.name
+            ));
         }
         file
     }

@@ -65,7 +65,7 @@ impl Health for HealthChecks {
 }
 
 /// Reports the same status for all services.
-pub(crate) async fn report(reporter: &HealthReporter, serving: bool) {
+pub(crate) async fn set_serving_status(reporter: &HealthReporter, serving: bool) {
     let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
     for service in SERVICES.iter() {
         reporter.set_service_status(service, status).await;
@@ -73,18 +73,18 @@ pub(crate) async fn report(reporter: &HealthReporter, serving: bool) {
 }
 
 /// Logs each of this node's own problems once when it begins, and once when it ends.
-fn log_problem_changes(status: &Status, logged: &mut BTreeSet<&'static str>) {
+fn log_problem_changes(status: &Status, logged_problems: &mut BTreeSet<&'static str>) {
     let local = status.troubles.iter().filter(|(node, _)| *node == status.node);
     let local: Vec<&Trouble> = local.map(|(_, trouble)| trouble).collect();
     for trouble in &local {
-        if logged.insert(trouble.kind.name()) {
+        if logged_problems.insert(trouble.kind.name()) {
             let problem = trouble.kind.name();
             let todo = trouble.advice.as_str();
             warn!(problem, todo, "{trouble}");
         }
     }
 
-    logged.retain(|problem| {
+    logged_problems.retain(|problem| {
         let persists = local.iter().any(|trouble| trouble.kind.name() == *problem);
         if !persists {
             info!(problem, "the problem is resolved");
@@ -98,7 +98,7 @@ fn log_problem_changes(status: &Status, logged: &mut BTreeSet<&'static str>) {
 struct Outage {
     since: Option<Instant>,
     /// The kind of problem that was last logged as a warning during this outage.
-    warned: Option<&'static str>,
+    last_warned_kind: Option<&'static str>,
 }
 
 impl Outage {
@@ -112,7 +112,7 @@ impl Outage {
 
         let persists =
             self.since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_WARNING_DELAY;
-        persists && self.warned.replace(problem.kind()) != Some(problem.kind())
+        persists && self.last_warned_kind.replace(problem.kind()) != Some(problem.kind())
     }
 }
 
@@ -121,11 +121,11 @@ pub(crate) async fn monitor(
     services: Arc<Services>,
     transmitter: Arc<Transmitter>,
     reporter: HealthReporter,
-    reasons: watch::Sender<Option<String>>,
+    not_ready_reason: watch::Sender<Option<String>>,
 ) {
     let mut last_kind = None;
     let mut outage = Outage::default();
-    let mut logged: BTreeSet<&str> = BTreeSet::new();
+    let mut logged_problems: BTreeSet<&str> = BTreeSet::new();
     let mut ticks = tokio::time::interval(HEALTH_POLL_INTERVAL);
 
     loop {
@@ -141,13 +141,13 @@ pub(crate) async fn monitor(
             troubles.extend(transmitter.trouble());
             services.node.set_troubles(troubles);
         }
-        log_problem_changes(&status, &mut logged);
+        log_problem_changes(&status, &mut logged_problems);
 
         let blocker = status.why_not_ready();
         if outage.should_warn(blocker)
-            && let Some(why) = blocker
+            && let Some(problem) = blocker
         {
-            warn!(%why, todo = why.advice(), "this node still does not serve");
+            warn!(why = %problem, todo = problem.advice(), "this node still does not serve");
         }
 
         // Publish readiness only when the kind of problem changes. The problem's text may change on
@@ -159,10 +159,10 @@ pub(crate) async fn monitor(
 
         match blocker {
             None => info!("this node serves"),
-            Some(why) => info!(%why, "this node does not serve"),
+            Some(problem) => info!(why = %problem, "this node does not serve"),
         }
-        report(&reporter, blocker.is_none()).await;
-        reasons.send_replace(blocker.map(Problem::to_string));
+        set_serving_status(&reporter, blocker.is_none()).await;
+        not_ready_reason.send_replace(blocker.map(Problem::to_string));
         last_kind = Some(kind);
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use axum::response::IntoResponse;
 use jeton_raft::bootstrap::StartProgress;
 use jeton_server_api::grpc::in_process::ResponseFuture;
-use jeton_server_api::grpc::reflection::REFLECTION;
+use jeton_server_api::grpc::reflection::REFLECTION_PATH_PREFIX;
 use jeton_server_api::grpc::routes::GrpcRoutes;
 use jeton_server_api::http::{HttpRouter, json, paths, probes, server_sent_events};
 use jeton_server_base::calls::{deadline, failures};
@@ -84,7 +84,10 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
 }
 
 /// Returns the HTTP response of a node that is still starting.
-pub(crate) fn before_start<B>(progress: &StartProgress, request: &Request<B>) -> Response<Body> {
+pub(crate) fn response_before_start<B>(
+    progress: &StartProgress,
+    request: &Request<B>,
+) -> Response<Body> {
     let response = match request.uri().path() {
         "/livez" => "ok\n".into_response(),
         "/readyz" => probes::not_ready(&progress.not_ready_reason()),
@@ -117,13 +120,13 @@ pub(crate) fn deadline(request: &Request<Body>) -> Instant {
 
 /// Returns the gRPC name of the requested API method. Returns `None` for other paths, whose
 /// handlers do their own access checks.
-pub(crate) fn method(request: &Request<Body>) -> Option<Cow<'_, str>> {
+pub(crate) fn api_method_name(request: &Request<Body>) -> Option<Cow<'_, str>> {
     let path = request.uri().path();
     if is_grpc(request) {
-        (!path.starts_with(REFLECTION)).then_some(path.into())
+        (!path.starts_with(REFLECTION_PATH_PREFIX)).then_some(path.into())
     } else if path == server_sent_events::PATH {
         Some(server_sent_events::method(request).into())
     } else {
-        paths::method_at(path).map(Cow::Owned)
+        paths::to_grpc_path(path).map(Cow::Owned)
     }
 }

@@ -86,16 +86,16 @@ impl StartError {
     /// - 74: input or output failed, or data is damaged or lost.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
-        self.kind().0
+        self.exit_code_and_reason().0
     }
 
     /// Returns a machine-readable error code.
     #[must_use]
     pub fn reason(&self) -> &'static str {
-        self.kind().1
+        self.exit_code_and_reason().1
     }
 
-    fn kind(&self) -> (u8, &'static str) {
+    fn exit_code_and_reason(&self) -> (u8, &'static str) {
         match self {
             Self::Config(ConfigError::Read { .. }) => (74, "CONFIGURATION_UNREADABLE"),
             Self::Config(_) | Self::Logging(_) => (78, "CONFIGURATION_INVALID"),
@@ -115,7 +115,11 @@ impl StartError {
         }
     }
 
-    pub(crate) fn listen(address: SocketAddr, key: &'static str, source: io::Error) -> Self {
+    pub(crate) fn from_listen_error(
+        address: SocketAddr,
+        key: &'static str,
+        source: io::Error,
+    ) -> Self {
         if source.kind() == io::ErrorKind::AddrInUse {
             Self::PortInUse { address, key, source }
         } else {

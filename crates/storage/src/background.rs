@@ -29,7 +29,7 @@ thread_local! {
     static SIMULATION: RefCell<Option<Scheduler>> = const { RefCell::new(None) };
     /// Counts the calls of [`maybe_yield`] since this thread last slept. `None` if the thread has
     /// normal priority.
-    static STEPS: Cell<Option<u32>> = const { Cell::new(None) };
+    static STEPS_SINCE_YIELD: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Puts the current thread into simulation mode: background tasks that it starts are passed to
@@ -88,7 +88,7 @@ pub fn lower_priority() {
         return;
     }
 
-    STEPS.set(Some(0));
+    STEPS_SINCE_YIELD.set(Some(0));
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(NICE) {
         tracing::debug!(%error, "can't lower this thread's priority");
@@ -100,8 +100,8 @@ pub fn lower_priority() {
 /// A [low-priority](lower_priority) thread sleeps briefly every few calls, because the OS scheduler
 /// could otherwise let it occupy its core for milliseconds. Other threads never sleep here.
 pub(crate) fn maybe_yield() {
-    STEPS.set(STEPS.get().map(|steps| (steps + 1) % STEPS_PER_YIELD));
-    if STEPS.get() == Some(0) {
+    STEPS_SINCE_YIELD.set(STEPS_SINCE_YIELD.get().map(|steps| (steps + 1) % STEPS_PER_YIELD));
+    if STEPS_SINCE_YIELD.get() == Some(0) {
         std::thread::sleep(YIELD_DELAY);
     }
 }

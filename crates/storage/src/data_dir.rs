@@ -288,7 +288,10 @@ pub struct DataDir {
 
 impl fmt::Debug for DataDir {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DataDir").field("path", &self.path).field("stamp", &self.stamped()).finish()
+        f.debug_struct("DataDir")
+            .field("path", &self.path)
+            .field("stamp", &self.current_stamp())
+            .finish()
     }
 }
 
@@ -302,7 +305,7 @@ impl DataDir {
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
-        expect: ExpectedOwner,
+        expected_owner: ExpectedOwner,
     ) -> Result<Self, DataDirError> {
         disk.create_dir_all(path).map_err(io_error("create", path))?;
         reject_foreign_files(disk.as_ref(), path)?;
@@ -314,7 +317,7 @@ impl DataDir {
 
         let (stamp, format) = read_stamp(disk.as_ref(), path)?.unzip();
         if let Some(stamp) = stamp {
-            check_owner(path, stamp, expect)?;
+            check_owner(path, stamp, expected_owner)?;
             // The process that wrote the stamp may have crashed after the rename, before its fsync
             // of the directory. Make the stamp durable before anything relies on it.
             disk.sync_dir(path).map_err(io_error("sync", path))?;
@@ -332,7 +335,7 @@ impl DataDir {
     /// Returns the cluster and node that own the directory, or `None` if it has not been assigned
     /// yet.
     #[must_use]
-    pub fn stamped(&self) -> Option<Stamp> {
+    pub fn current_stamp(&self) -> Option<Stamp> {
         *self.stamp.lock()
     }
 
@@ -351,9 +354,9 @@ impl DataDir {
             );
         }
 
-        let new = Stamp { cluster, node, incarnation: None };
-        self.write(new)?;
-        *stamp = Some(new);
+        let new_stamp = Stamp { cluster, node, incarnation: None };
+        self.write_stamp(new_stamp)?;
+        *stamp = Some(new_stamp);
         Ok(())
     }
 
@@ -368,15 +371,15 @@ impl DataDir {
     pub fn set_incarnation(&self, incarnation: Incarnation) -> Result<(), DataDirError> {
         let mut stamp = self.stamp.lock();
         let dir = || self.path.clone();
-        let found = (*stamp).ok_or_else(|| DataDirError::Unstamped { dir: dir() })?;
+        let old_stamp = (*stamp).ok_or_else(|| DataDirError::Unstamped { dir: dir() })?;
 
-        match found.incarnation {
-            Some(found) if found == incarnation => Ok(()),
+        match old_stamp.incarnation {
+            Some(existing) if existing == incarnation => Ok(()),
             Some(_) => Err(DataDirError::OtherIncarnation { dir: dir() }),
             None => {
-                let new = Stamp { incarnation: Some(incarnation), ..found };
-                self.write(new)?;
-                *stamp = Some(new);
+                let new_stamp = Stamp { incarnation: Some(incarnation), ..old_stamp };
+                self.write_stamp(new_stamp)?;
+                *stamp = Some(new_stamp);
                 Ok(())
             }
         }
@@ -401,7 +404,7 @@ impl DataDir {
         // Rewrite an existing stamp with its new format, and undo the change if that fails.
         match *stamp {
             Some(stamp) if was_encrypted != is_encrypted => self
-                .write(stamp)
+                .write_stamp(stamp)
                 .inspect_err(|_| self.is_encrypted.store(was_encrypted, Ordering::Release)),
             _ => Ok(()),
         }
@@ -413,7 +416,7 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError::NotEmpty`] and [`DataDirError::Io`].
     pub fn begin_restore(&self) -> Result<(), DataDirError> {
-        if self.stamped().is_some() {
+        if self.current_stamp().is_some() {
             return Err(DataDirError::NotEmpty { dir: self.path.clone() });
         }
 
@@ -475,8 +478,8 @@ impl DataDir {
         let Some(older) = older else { return self.set_marker(YIELDED, b"", false) };
         let file = self.path.join(YIELDED);
         let _guard = self.write_guard().map_err(io_error("write", &file))?;
-        let written = disk::replace(self.disk.as_ref(), &file, format!("{older}\n").as_bytes());
-        written.map_err(io_error("write", &file))
+        let result = disk::replace(self.disk.as_ref(), &file, format!("{older}\n").as_bytes());
+        result.map_err(io_error("write", &file))
     }
 
     /// Creates or removes a marker file. A crash leaves the old or the new state.
@@ -488,15 +491,15 @@ impl DataDir {
 
         let _guard = self.write_guard().map_err(io_error("write", &file))?;
         if should_exist {
-            let written = disk::replace(self.disk.as_ref(), &file, text);
-            return written.map_err(io_error("write", &file));
+            let result = disk::replace(self.disk.as_ref(), &file, text);
+            return result.map_err(io_error("write", &file));
         }
 
         self.disk.remove(&file).map_err(io_error("remove", &file))?;
         self.disk.sync_dir(&self.path).map_err(io_error("sync", &self.path))
     }
 
-    fn write(&self, stamp: Stamp) -> Result<(), DataDirError> {
+    fn write_stamp(&self, stamp: Stamp) -> Result<(), DataDirError> {
         let file = self.path.join(STAMP);
         let _guard = self.write_guard().map_err(io_error("write", &file))?;
         let bytes = encode(stamp, self.format());
@@ -536,9 +539,13 @@ impl DataDir {
     }
 }
 
-fn check_owner(dir: &Path, stamp: Stamp, expect: ExpectedOwner) -> Result<(), DataDirError> {
+fn check_owner(
+    dir: &Path,
+    stamp: Stamp,
+    expected_owner: ExpectedOwner,
+) -> Result<(), DataDirError> {
     let dir = dir.to_owned();
-    match expect {
+    match expected_owner {
         ExpectedOwner { cluster: Some(expected), .. } if expected != stamp.cluster => {
             Err(DataDirError::OtherCluster { dir, found: stamp.cluster, expected })
         }
@@ -599,9 +606,8 @@ fn decode(bytes: &[u8], dir: &Path) -> Result<(Stamp, u32), DataDirError> {
         return Err(damaged("the stamp's checksum does not match"));
     }
 
-    let rest = body
-        .strip_prefix(&MAGIC)
-        .ok_or_else(|| damaged("the stamp's magic bytes are invalid"))?;
+    let rest =
+        body.strip_prefix(&MAGIC).ok_or_else(|| damaged("the stamp's magic bytes are invalid"))?;
     let (format, rest) =
         rest.split_first_chunk::<4>().ok_or_else(|| damaged("the stamp has no format version"))?;
     let format = u32::from_le_bytes(*format);

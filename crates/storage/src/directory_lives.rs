@@ -63,7 +63,7 @@ impl BootHistory {
         // A full disk must not prevent the start, so keep the previous boot id in that case.
         match history.write(dir) {
             Err(error) if disk::is_full(&error) => Ok(previous.unwrap_or(history)),
-            written => written.map(|()| history),
+            result => result.map(|()| history),
         }
     }
 
@@ -192,17 +192,17 @@ mod tests {
     #[test]
     fn stopped_node_cannot_write_to_a_released_directory() {
         let disk = MemDisk::new();
-        let stopped = open(&disk);
-        let mut late = BootHistory::record_boot(&stopped, 1).unwrap();
-        stopped.release();
+        let released_dir = open(&disk);
+        let mut stale_history = BootHistory::record_boot(&released_dir, 1).unwrap();
+        released_dir.release();
 
-        let next = open(&disk);
-        let history = BootHistory::record_boot(&next, 2).unwrap();
+        let reopened_dir = open(&disk);
+        let history = BootHistory::record_boot(&reopened_dir, 2).unwrap();
 
         // A late write through the old handle must not overwrite the new history.
-        late.peers.insert(2, PeerBoot { incarnation: Incarnation([8; 16]), boot_id: 5 });
-        late.write(&stopped).unwrap_err();
-        assert_eq!(read(&next).unwrap(), Some(history));
+        stale_history.peers.insert(2, PeerBoot { incarnation: Incarnation([8; 16]), boot_id: 5 });
+        stale_history.write(&released_dir).unwrap_err();
+        assert_eq!(read(&reopened_dir).unwrap(), Some(history));
     }
 
     #[test]

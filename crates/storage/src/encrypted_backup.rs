@@ -41,9 +41,9 @@ pub use key_id::KeyId;
 const MAGIC: [u8; 8] = *b"jetonenc";
 const VERSION: u16 = 1;
 /// Size of the header fields that are input to the key derivation: magic, version, cost and salt.
-const BOUND_BYTES: usize = 8 + 2 + 1 + 32;
+const KDF_HEADER_BYTES: usize = 8 + 2 + 1 + 32;
 /// Size of the whole header: the key derivation's input, the key commitment and a checksum.
-pub const HEADER_BYTES: usize = BOUND_BYTES + 32 + 4;
+pub const HEADER_BYTES: usize = KDF_HEADER_BYTES + 32 + 4;
 /// Plaintext bytes of a frame.
 const FRAME_BYTES: usize = 64 * 1024;
 const TAG_BYTES: usize = 16;
@@ -152,15 +152,15 @@ impl StreamCipher {
         }
 
         // Byte 10 is the scrypt cost. Check it first, or a forged header could exhaust the memory.
-        let mut bound = [0; BOUND_BYTES];
-        bound.copy_from_slice(&body[..BOUND_BYTES]);
-        let cost = bound[10];
+        let mut kdf_header = [0; KDF_HEADER_BYTES];
+        kdf_header.copy_from_slice(&body[..KDF_HEADER_BYTES]);
+        let cost = kdf_header[10];
         if cost == 0 || cost > COST_MAX {
             return Err(SealedError::TooCostly { cost });
         }
 
-        let stream = Self::derive(passphrase, &bound)?;
-        if stream.commitment != body[BOUND_BYTES..] {
+        let stream = Self::derive(passphrase, &kdf_header)?;
+        if stream.commitment != body[KDF_HEADER_BYTES..] {
             return Err(SealedError::Passphrase);
         }
         Ok(stream)
@@ -168,23 +168,23 @@ impl StreamCipher {
 
     /// Derives a file's cipher from the passphrase and `kdf_header`, which holds the magic,
     /// version, cost and salt.
-    fn derive(passphrase: &Passphrase, bound: &[u8; BOUND_BYTES]) -> io::Result<Self> {
-        let cost = bound[10];
-        let salt = &bound[11..];
+    fn derive(passphrase: &Passphrase, kdf_header: &[u8; KDF_HEADER_BYTES]) -> io::Result<Self> {
+        let cost = kdf_header[10];
+        let salt = &kdf_header[11..];
         let params = scrypt::Params::new(cost, 8, 1, 32).map_err(cipher_error)?;
         let mut secret = Zeroizing::new([0; 32]);
         scrypt::scrypt(&passphrase.0, salt, &params, &mut *secret).map_err(cipher_error)?;
 
         // Expand the secret into the key (32 bytes), the nonce prefix (19) and the commitment (32).
         let mut keys = Zeroizing::new([0; 32 + 19 + 32]);
-        let info: [&[u8]; 2] = [b"jeton/sealed/1", bound];
+        let info: [&[u8]; 2] = [b"jeton/sealed/1", kdf_header];
         Hkdf::<Sha256>::new(None, &*secret)
             .expand_multi_info(&info, &mut *keys)
             .map_err(cipher_error)?;
         let (key, rest) = keys.split_at(32);
-        let (nonce, committed) = rest.split_at(19);
+        let (nonce, commitment_bytes) = rest.split_at(19);
         let mut commitment = [0; 32];
-        commitment.copy_from_slice(committed);
+        commitment.copy_from_slice(commitment_bytes);
         Ok(Self { frames: StreamBE32::new(key.into(), nonce.into()), commitment })
     }
 }
@@ -222,14 +222,14 @@ impl SealedWriter {
             return Err(io::ErrorKind::InvalidInput.into());
         }
 
-        let mut bound = [0; BOUND_BYTES];
-        bound[..8].copy_from_slice(&MAGIC);
-        bound[8..10].copy_from_slice(&VERSION.to_be_bytes());
-        bound[10] = cost.0;
-        bound[11..].copy_from_slice(&salt);
+        let mut kdf_header = [0; KDF_HEADER_BYTES];
+        kdf_header[..8].copy_from_slice(&MAGIC);
+        kdf_header[8..10].copy_from_slice(&VERSION.to_be_bytes());
+        kdf_header[10] = cost.0;
+        kdf_header[11..].copy_from_slice(&salt);
 
-        let stream = StreamCipher::derive(passphrase, &bound)?;
-        let mut header = [&bound[..], &stream.commitment].concat();
+        let stream = StreamCipher::derive(passphrase, &kdf_header)?;
+        let mut header = [&kdf_header[..], &stream.commitment].concat();
         header.extend_from_slice(&crc32fast::hash(&header).to_be_bytes());
         file.write_at(&header, 0)?;
 
@@ -244,7 +244,7 @@ impl SealedWriter {
     pub fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             if self.pending.len() == FRAME_BYTES {
-                self.seal(false)?;
+                self.write_frame(false)?;
             }
             let capacity = FRAME_BYTES - self.pending.len();
             let (chunk, rest) = bytes.split_at(capacity.min(bytes.len()));
@@ -259,11 +259,11 @@ impl SealedWriter {
     /// # Errors
     /// The operating system's error.
     pub fn finish(mut self) -> io::Result<()> {
-        self.seal(true)
+        self.write_frame(true)
     }
 
     /// Encrypts the pending plaintext as the next frame, and writes it.
-    fn seal(&mut self, is_last: bool) -> io::Result<()> {
+    fn write_frame(&mut self, is_last: bool) -> io::Result<()> {
         let sealed = self.stream.frames.encrypt(self.frame, is_last, self.pending.as_slice());
         let sealed = sealed.map_err(|_| io::Error::other("a frame can't be encrypted"))?;
 
@@ -278,7 +278,7 @@ impl SealedWriter {
 
 /// Returns whether `bytes` starts with the magic bytes of an encrypted file.
 #[must_use]
-pub fn starts_sealed(bytes: &[u8]) -> bool {
+pub fn has_encryption_magic(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC)
 }
 
@@ -334,38 +334,43 @@ impl SealedFile {
         }
 
         let bytes = file.len()?;
-        let short = SealedError::Short { bytes };
+        let too_short_error = SealedError::Short { bytes };
         let mut header = [0; HEADER_BYTES];
         if bytes < (HEADER_BYTES + TAG_BYTES) as u64 {
-            return Err(short);
+            return Err(too_short_error);
         }
         file.read_exact_at(&mut header, 0)?;
         let stream = StreamCipher::open(&header, passphrase)?;
 
         // A partial last frame must at least contain its tag.
-        let sealed = bytes - HEADER_BYTES as u64;
-        let rest = sealed % SEALED_FRAME_BYTES;
-        if (1..TAG_BYTES as u64).contains(&rest) {
-            return Err(short);
+        let body_len = bytes - HEADER_BYTES as u64;
+        let partial_frame_len = body_len % SEALED_FRAME_BYTES;
+        if (1..TAG_BYTES as u64).contains(&partial_frame_len) {
+            return Err(too_short_error);
         }
-        let frames = u32::try_from(sealed.div_ceil(SEALED_FRAME_BYTES)).map_err(|_| short)?;
+        let frames =
+            u32::try_from(body_len.div_ceil(SEALED_FRAME_BYTES)).map_err(|_| too_short_error)?;
 
         // If the file was truncated, its last frame was not encrypted as the last one, and fails.
-        let opened = Self { file, stream, bytes, frames, cached_frame: Mutex::new(None) };
-        opened.frame(frames - 1)?;
-        Ok(opened)
+        let sealed_file = Self { file, stream, bytes, frames, cached_frame: Mutex::new(None) };
+        sealed_file.read_frame(frames - 1)?;
+        Ok(sealed_file)
     }
 
     /// Reads and decrypts a frame.
-    fn frame(&self, frame: u32) -> Result<Zeroizing<Vec<u8>>, SealedError> {
-        let from = HEADER_BYTES as u64 + u64::from(frame) * SEALED_FRAME_BYTES;
+    fn read_frame(&self, read_frame: u32) -> Result<Zeroizing<Vec<u8>>, SealedError> {
+        let from = HEADER_BYTES as u64 + u64::from(read_frame) * SEALED_FRAME_BYTES;
         let to = self.bytes.min(from + SEALED_FRAME_BYTES);
         let mut sealed = vec![0; usize::try_from(to - from).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut sealed, from)?;
 
-        let is_last = frame + 1 == self.frames;
-        let opened = self.stream.frames.decrypt(frame, is_last, sealed.as_slice());
-        opened.map(Zeroizing::new).map_err(|_| SealedError::Frame { from, to, bytes: self.bytes })
+        let is_last = read_frame + 1 == self.frames;
+        let plaintext = self.stream.frames.decrypt(read_frame, is_last, sealed.as_slice());
+        plaintext.map(Zeroizing::new).map_err(|_| SealedError::Frame {
+            from,
+            to,
+            bytes: self.bytes,
+        })
     }
 }
 
@@ -381,7 +386,7 @@ impl DiskFile for SealedFile {
         let plaintext = match &mut *cached_frame {
             Some((number, plaintext)) if *number == frame => plaintext,
             stale => {
-                let plaintext = self.frame(frame).map_err(|error| match error {
+                let plaintext = self.read_frame(frame).map_err(|error| match error {
                     SealedError::Io(error) => error,
                     damage => io::Error::new(io::ErrorKind::InvalidData, damage),
                 })?;

@@ -113,8 +113,8 @@ pub fn open(
     seed: SeedSource<'_>,
 ) -> Result<Arc<dyn Disk>, EncryptionError> {
     let stored = KeysFile::read(dir, operator)?;
-    let had_proof = stored.as_ref().is_some_and(|(file, _)| file.has_proof);
-    let plaintext = check_plaintext_files(dir, operator, had_proof)?;
+    let was_fully_encrypted = stored.as_ref().is_some_and(|(file, _)| file.is_fully_encrypted);
+    let plaintext_file = check_plaintext_files(dir, operator, was_fully_encrypted)?;
 
     // Choose the operator key that encrypts `KEYS`. While encryption is being turned off, that is
     // the key that has opened it. Without any key, the directory is plaintext and stays so.
@@ -124,7 +124,7 @@ pub fn open(
     };
 
     let encrypts = operator.current.is_some();
-    if let Some(file) = plaintext.as_ref().filter(|_| encrypts) {
+    if let Some(file) = plaintext_file.as_ref().filter(|_| encrypts) {
         tracing::warn!(
             file = %file.display(),
             "files that are not encrypted are read, which is right only while encryption is being \
@@ -134,24 +134,26 @@ pub fn open(
 
     // Update `KEYS`. A new operator key gets a new data key. An empty directory counts as fully
     // encrypted from the start.
-    let is_empty = stored.is_none() && plaintext.is_none() && files::data_subdirs(dir)?.is_empty();
+    let is_empty =
+        stored.is_none() && plaintext_file.is_none() && files::data_subdirs(dir)?.is_empty();
     let needs_new_key = stored.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, wrapping_key));
     let keys = stored.map_or_else(Vec::new, |(file, _)| file.keys);
-    let mut file = KeysFile { keys, has_proof: encrypts && (had_proof || is_empty) };
+    let mut keys_file =
+        KeysFile { keys, is_fully_encrypted: encrypts && (was_fully_encrypted || is_empty) };
     let random = seeded_random(seed)?;
     if needs_new_key {
-        file.keys.insert(0, DataKey::new(random.draw()));
+        keys_file.keys.insert(0, DataKey::new(random.next_bytes()));
     }
-    if needs_new_key || file.has_proof != had_proof {
-        file.write(dir, wrapping_key, operator.cost, random.draw())?;
+    if needs_new_key || keys_file.is_fully_encrypted != was_fully_encrypted {
+        keys_file.write(dir, wrapping_key, operator.cost, random.next_bytes())?;
     }
     if encrypts {
         dir.set_encrypted(true)?;
     }
 
-    let keys_are_final = file.has_proof && file.keys.len() == 1;
-    let keyring = Arc::new(Keyring::new(file.keys, encrypts, random));
-    if refuses_plaintext(operator, had_proof || is_empty) {
+    let keys_are_final = keys_file.is_fully_encrypted && keys_file.keys.len() == 1;
+    let keyring = Arc::new(Keyring::new(keys_file.keys, encrypts, random));
+    if refuses_plaintext(operator, was_fully_encrypted || is_empty) {
         keyring.refuse_plaintext();
     }
     let change =
@@ -165,8 +167,8 @@ pub fn open(
 }
 
 /// Returns whether plaintext files must be refused. Turning encryption off allows them again.
-fn refuses_plaintext(operator: &OperatorKeys, has_proof: bool) -> bool {
-    operator.required || (has_proof && operator.current.is_some())
+fn refuses_plaintext(operator: &OperatorKeys, is_fully_encrypted: bool) -> bool {
+    operator.required || (is_fully_encrypted && operator.current.is_some())
 }
 
 /// Returns the path of a plaintext file if there is one, or fails if plaintext is not allowed. This
@@ -175,14 +177,16 @@ fn refuses_plaintext(operator: &OperatorKeys, has_proof: bool) -> bool {
 fn check_plaintext_files(
     dir: &DataDir,
     operator: &OperatorKeys,
-    has_proof: bool,
+    is_fully_encrypted: bool,
 ) -> Result<Option<PathBuf>, EncryptionError> {
     match find_plaintext_file(dir)? {
-        Some(file) if refuses_plaintext(operator, has_proof) => Err(if has_proof {
-            EncryptionError::Clear { file }
-        } else {
-            EncryptionError::Required { file }
-        }),
+        Some(file) if refuses_plaintext(operator, is_fully_encrypted) => {
+            Err(if is_fully_encrypted {
+                EncryptionError::Clear { file }
+            } else {
+                EncryptionError::Required { file }
+            })
+        }
         plaintext => Ok(plaintext),
     }
 }
@@ -209,8 +213,8 @@ pub fn open_copies(
 ) -> Result<Arc<dyn Disk>, EncryptionError> {
     let inner = Arc::clone(dir.disk());
     let stored = KeysFile::read(dir, operator)?.map(|(file, _)| file);
-    let has_proof = stored.as_ref().is_some_and(|file| file.has_proof);
-    check_plaintext_files(dir, operator, has_proof)?;
+    let is_fully_encrypted = stored.as_ref().is_some_and(|file| file.is_fully_encrypted);
+    check_plaintext_files(dir, operator, is_fully_encrypted)?;
 
     if stored.is_none() && !operator.required {
         return Ok(inner);
@@ -219,7 +223,7 @@ pub fn open_copies(
     // `true` encrypts the files that are written to the copies.
     let keyring =
         Keyring::new(stored.map_or_else(Vec::new, |file| file.keys), true, seeded_random(seed)?);
-    if refuses_plaintext(operator, has_proof) {
+    if refuses_plaintext(operator, is_fully_encrypted) {
         keyring.refuse_plaintext();
     }
     Ok(Arc::new(EncryptedDisk::new(inner, Arc::new(keyring))))

@@ -55,7 +55,7 @@ pub struct History {
     retention_days: u64,
     /// Returns how many more bytes of free disk space the node needs, or 0 if it has enough.
     bytes_to_free: Box<dyn Fn() -> u64 + Send>,
-    open: BTreeMap<DayId, Database>,
+    open_databases: BTreeMap<DayId, Database>,
     /// The days that are waiting to be compacted. The first one may be in progress.
     compaction_queue: VecDeque<DayId>,
     /// The partial copy of the day that is being compacted.
@@ -85,7 +85,7 @@ impl History {
             dir,
             retention_days,
             bytes_to_free,
-            open: BTreeMap::new(),
+            open_databases: BTreeMap::new(),
             compaction_queue: VecDeque::new(),
             copy: None,
             today: None,
@@ -112,9 +112,14 @@ impl History {
     }
 
     /// Writes to a day's database, and to its compaction copy if there is one.
-    fn write(&mut self, name: DayId, entries: Vec<Entry>, removed: Vec<Vec<u8>>) -> io::Result<()> {
-        self.write_copy(name, &entries, &removed);
-        self.with_database(name, move |db| apply(db, entries, removed))
+    fn write(
+        &mut self,
+        day_id: DayId,
+        entries: Vec<Entry>,
+        removed: Vec<Vec<u8>>,
+    ) -> io::Result<()> {
+        self.write_copy(day_id, &entries, &removed);
+        self.with_database(day_id, move |db| apply(db, entries, removed))
     }
 
     /// Returns the first and last stored day, in days since 1970. The range always includes `now`.
@@ -123,7 +128,7 @@ impl History {
     /// The operating system's error.
     pub fn span(&self, now: UnixMs) -> io::Result<(u64, u64)> {
         let today = now.0 / DAY.0;
-        let days = self.list_days()?.into_iter().map(|name| name.0);
+        let days = self.list_days()?.into_iter().map(|day_id| day_id.0);
         Ok(days.fold((today, today), |(first, last), day| (first.min(day), last.max(day))))
     }
 
@@ -137,13 +142,13 @@ impl History {
         }
 
         let day = now.0 / DAY.0;
-        let opened = match self.today.filter(|today| today.0 == day && now < self.next_maintenance)
+        let result = match self.today.filter(|today| today.0 == day && now < self.next_maintenance)
         {
             Some(today) => return Ok(today),
             None => self.roll_over(day, now),
         };
         self.next_maintenance = now.plus(MAINTENANCE_INTERVAL);
-        opened.inspect_err(|_| self.back_off(now))
+        result.inspect_err(|_| self.back_off(now))
     }
 
     /// Records that events were lost. The next maintenance run then resets the time since which the
@@ -175,8 +180,9 @@ impl History {
 
         // Use the day's existing database, or else an attempt number that has not failed yet.
         let attempts = self.failed.iter().filter(|failed| failed.0 == day);
-        let next = attempts.map(|failed| failed.1 + 1).max().unwrap_or(0);
-        let today = retained.iter().copied().find(|name| name.0 == day).unwrap_or((day, next));
+        let next_attempt = attempts.map(|failed| failed.1 + 1).max().unwrap_or(0);
+        let today =
+            retained.iter().copied().find(|day_id| day_id.0 == day).unwrap_or((day, next_attempt));
 
         // Link the day to the previous one only if no events were lost between them.
         let has_gap = self.has_gap;
@@ -201,10 +207,10 @@ impl History {
     /// remaining days.
     fn prune(&self, day: u64) -> io::Result<Vec<DayId>> {
         let is_old =
-            |name: &DayId| self.failed.contains(name) || name.0 + self.retention_days <= day;
+            |day_id: &DayId| self.failed.contains(day_id) || day_id.0 + self.retention_days <= day;
         let (old, mut retained): (Vec<_>, Vec<_>) = self.list_days()?.into_iter().partition(is_old);
-        for name in old {
-            RealDisk.remove_dir_all(&self.path(name))?;
+        for day_id in old {
+            RealDisk.remove_dir_all(&self.path(day_id))?;
         }
 
         let mut bytes_to_free = (self.bytes_to_free)();
@@ -233,32 +239,32 @@ impl History {
         prefixes: &[Vec<u8>],
         mut read: impl FnMut(Vec<Entry>) -> bool,
     ) -> Option<UnixMs> {
-        let names = self.list_days().unwrap_or_default();
-        let mut since = None;
-        let mut more = true;
-        let mut next = names.last().map(|name| encode_day_id(*name));
+        let day_ids = self.list_days().unwrap_or_default();
+        let mut complete_since = None;
+        let mut wants_more = true;
+        let mut expected_day = day_ids.last().map(|day_id| encode_day_id(*day_id));
 
-        for name in names.into_iter().rev() {
+        for day_id in day_ids.into_iter().rev() {
             // After `read` has returned `false`, older days are opened only for their start times.
-            let wanted = if more { prefixes.to_vec() } else { Vec::new() };
-            let day = self.with_database(name, move |db| {
-                Ok((scan_prefixes(db, &wanted)?, db.get(DAY_START_KEY)?))
+            let day_prefixes = if wants_more { prefixes.to_vec() } else { Vec::new() };
+            let day = self.with_database(day_id, move |db| {
+                Ok((scan_prefixes(db, &day_prefixes)?, db.get(DAY_START_KEY)?))
             });
             self.close_old();
             let Ok((entries, day_start)) = day else { continue };
-            more = more && read(entries);
+            wants_more = wants_more && read(entries);
 
             // Follow the links from each day to the previous one. The history is complete back to
             // the first missing link.
             let day_start = day_start.as_deref().and_then(|value| value.split_first_chunk::<8>());
             if let Some((started_at, previous)) =
-                day_start.filter(|_| next == Some(encode_day_id(name)))
+                day_start.filter(|_| expected_day == Some(encode_day_id(day_id)))
             {
-                since = Some(UnixMs(u64::from_be_bytes(*started_at)));
-                next = Some(previous.to_vec());
+                complete_since = Some(UnixMs(u64::from_be_bytes(*started_at)));
+                expected_day = Some(previous.to_vec());
             }
         }
-        since
+        complete_since
     }
 
     /// Passes each entry that matches one of `prefixes` to `change`, and stores any new value that
@@ -272,11 +278,11 @@ impl History {
         change: impl Fn(&Entry) -> Option<Vec<u8>>,
     ) -> io::Result<()> {
         let mut result = Ok(());
-        for name in self.list_days()? {
-            let changed = self.rewrite_day(name, prefixes, &change);
+        for day_id in self.list_days()? {
+            let day_result = self.rewrite_day(day_id, prefixes, &change);
             self.close_old();
-            match changed {
-                Err(error) if self.failed.contains(&name) => {
+            match day_result {
+                Err(error) if self.failed.contains(&day_id) => {
                     tracing::warn!(%error, "a damaged day of the history was removed");
                 }
                 Err(error) => result = Err(error),
@@ -288,22 +294,23 @@ impl History {
 
     fn rewrite_day(
         &mut self,
-        name: DayId,
+        day_id: DayId,
         prefixes: &[Vec<u8>],
         change: &impl Fn(&Entry) -> Option<Vec<u8>>,
     ) -> io::Result<()> {
         for batch in prefixes.chunks(REWRITE_BATCH_PREFIXES) {
-            let wanted = batch.to_vec();
-            let found = self.with_database(name, move |db| scan_prefixes(db, &wanted))?;
-            let changed = found.into_iter().filter_map(|entry| Some((change(&entry)?, entry.0)));
+            let batch_prefixes = batch.to_vec();
+            let entries =
+                self.with_database(day_id, move |db| scan_prefixes(db, &batch_prefixes))?;
+            let changed = entries.into_iter().filter_map(|entry| Some((change(&entry)?, entry.0)));
             let changed: Vec<_> = changed.map(|(value, key)| (key, value)).collect();
             if !changed.is_empty() {
-                self.mark_for_compaction(name)?;
-                self.write(name, changed, Vec::new())?;
+                self.mark_for_compaction(day_id)?;
+                self.write(day_id, changed, Vec::new())?;
             }
         }
 
-        self.with_database(name, |db| db.flush().map(drop))
+        self.with_database(day_id, |db| db.flush().map(drop))
     }
 
     /// Removes all days.
@@ -317,35 +324,37 @@ impl History {
         self.has_gap = true;
 
         // Try to remove every day, and return the first error.
-        let names = self.list_days()?.into_iter();
-        names.map(|name| RealDisk.remove_dir_all(&self.path(name))).fold(Ok(()), io::Result::and)
+        let day_ids = self.list_days()?.into_iter();
+        day_ids
+            .map(|day_id| RealDisk.remove_dir_all(&self.path(day_id)))
+            .fold(Ok(()), io::Result::and)
     }
 
     /// Closes all databases except the current day's and the one being compacted.
     fn close_old(&mut self) {
         let in_use = [self.today, self.compaction_queue.front().copied()];
-        let open: Vec<DayId> = self.open.keys().copied().collect();
-        for name in open.into_iter().filter(|name| !in_use.contains(&Some(*name))) {
-            self.close(name);
+        let open: Vec<DayId> = self.open_databases.keys().copied().collect();
+        for day_id in open.into_iter().filter(|day_id| !in_use.contains(&Some(*day_id))) {
+            self.close(day_id);
         }
     }
 
-    fn close(&mut self, name: DayId) {
-        let Some(mut db) = self.open.remove(&name) else { return };
+    fn close(&mut self, day_id: DayId) {
+        let Some(mut db) = self.open_databases.remove(&day_id) else { return };
         db.close();
         if db.has_failed {
-            self.discard_failed(name);
+            self.discard_failed(day_id);
         }
     }
 
     /// Removes the database of a day after a failure, and makes sure that its id is not used again.
-    fn discard_failed(&mut self, name: DayId) {
-        self.open.remove(&name);
-        self.failed.push(name);
-        self.has_gap |= self.today == Some(name);
-        self.today = self.today.filter(|today| *today != name);
+    fn discard_failed(&mut self, day_id: DayId) {
+        self.open_databases.remove(&day_id);
+        self.failed.push(day_id);
+        self.has_gap |= self.today == Some(day_id);
+        self.today = self.today.filter(|today| *today != day_id);
         // If this fails, the next rollover removes the directory.
-        let _ = RealDisk.remove_dir_all(&self.path(name));
+        let _ = RealDisk.remove_dir_all(&self.path(day_id));
         self.abandon_orphaned_copy();
     }
 
@@ -360,33 +369,36 @@ impl History {
             let (day, attempt) = name.split_once('-')?;
             Some((day.parse().ok()?, attempt.parse().ok()?))
         };
-        let mut names: Vec<DayId> = names.into_iter().filter_map(parse).collect();
-        names.sort_unstable();
-        Ok(names)
+        let mut day_ids: Vec<DayId> = names.into_iter().filter_map(parse).collect();
+        day_ids.sort_unstable();
+        Ok(day_ids)
     }
 
-    fn path(&self, name: DayId) -> PathBuf {
-        let (day, attempt) = name;
+    fn path(&self, day_id: DayId) -> PathBuf {
+        let (day, attempt) = day_id;
         self.dir.join(format!("{day}-{attempt}"))
     }
 
     /// Runs `call` on a day's database. Removes the day if it is corrupt, panics or times out.
     fn with_database<T: Send + 'static>(
         &mut self,
-        name: DayId,
+        day_id: DayId,
         call: impl FnOnce(&sled::Db) -> sled::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        if self.failed.contains(&name) {
+        if self.failed.contains(&day_id) {
             return Err(io::Error::other("this day's database has already failed"));
         }
 
-        let path = self.path(name);
-        let is_today = self.today == Some(name);
+        let path = self.path(day_id);
+        let is_today = self.today == Some(day_id);
         let timeout = self.timeout;
-        let db = self.open.entry(name).or_insert_with(|| Database::new(path, is_today, timeout));
+        let db = self
+            .open_databases
+            .entry(day_id)
+            .or_insert_with(|| Database::new(path, is_today, timeout));
         let result = db.call(timeout, call);
         if db.has_failed {
-            self.discard_failed(name);
+            self.discard_failed(day_id);
         }
         result
     }
@@ -401,15 +413,15 @@ impl Drop for History {
 }
 
 /// Encodes a day's id for the [`DAY_START_KEY`] entry.
-fn encode_day_id(name: DayId) -> Vec<u8> {
-    let (day, attempt) = name;
+fn encode_day_id(day_id: DayId) -> Vec<u8> {
+    let (day, attempt) = day_id;
     [&day.to_be_bytes()[..], &attempt.to_be_bytes()].concat()
 }
 
 /// Returns the entries whose keys start with one of `prefixes`.
 fn scan_prefixes(db: &sled::Db, prefixes: &[Vec<u8>]) -> sled::Result<Vec<Entry>> {
-    let found = prefixes.iter().flat_map(|prefix| db.scan_prefix(prefix));
-    found.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
+    let entries = prefixes.iter().flat_map(|prefix| db.scan_prefix(prefix));
+    entries.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
 }
 
 /// Inserts entries, then removes keys.

@@ -42,7 +42,7 @@ impl InitPlan {
     /// # Errors
     /// `InvalidData` if the file is damaged, and the operating system's errors.
     pub fn read(dir: &DataDir) -> io::Result<Option<Self>> {
-        let Some(stamp) = dir.stamped() else { return Ok(None) };
+        let Some(stamp) = dir.current_stamp() else { return Ok(None) };
         let file = dir.path().join(INIT);
         if !dir.disk().exists(&file)? {
             return Ok(None);

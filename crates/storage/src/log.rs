@@ -406,7 +406,9 @@ fn read_run(dir: &Path, run: &EntryRun) -> Result<Vec<Bytes>, LogError> {
         let rest = &bytes[(offset - start) as usize..];
         let entry = record::decode_header(rest)
             .filter(|header| header.kind == record::Kind::Entry && header.index == index)
-            .and_then(|header| run.file.open(&header, bytes.slice_ref(header.payload(rest)?)))
+            .and_then(|header| {
+                run.file.decrypt_payload(&header, bytes.slice_ref(header.payload(rest)?))
+            })
             .ok_or_else(|| {
                 let reason = format!("entry {index} has an invalid header or checksum");
                 LogError::damaged(&path, *offset as usize, reason)

@@ -134,13 +134,14 @@ impl NodeDirs<'_> {
     /// # Errors
     /// [`OwnershipError::LogLost`] and [`OwnershipError::Log`].
     pub fn check_log_exists(&self) -> Result<(), OwnershipError> {
-        let Some(stamp) = self.dir.stamped().filter(|stamp| stamp.incarnation.is_some()) else {
+        let Some(stamp) = self.dir.current_stamp().filter(|stamp| stamp.incarnation.is_some())
+        else {
             return Ok(());
         };
         if RaftLog::exists(self.dir.disk().as_ref(), self.log)? {
             Ok(())
         } else {
-            Err(self.log_lost(stamp))
+            Err(self.log_lost_error(stamp))
         }
     }
 
@@ -151,12 +152,12 @@ impl NodeDirs<'_> {
     /// [`OwnershipError`] describes what was lost and what to do.
     pub fn check(&self, log: &RaftLog, state_has_data: bool) -> Result<(), OwnershipError> {
         let log_state = log.state();
-        let stamp = self.dir.stamped();
+        let stamp = self.dir.current_stamp();
         let Some((stamp, incarnation)) = stamp.and_then(|s| Some((s, s.incarnation?))) else {
             // The node has never taken part in consensus, so its log and state must be unused.
             return match (log_state.in_use(), state_has_data) {
-                (true, _) => Err(self.old_stamp(self.log)),
-                (_, true) => Err(self.old_stamp(self.state)),
+                (true, _) => Err(self.old_stamp_error(self.log)),
+                (_, true) => Err(self.old_stamp_error(self.state)),
                 _ => Ok(()),
             };
         };
@@ -164,14 +165,14 @@ impl NodeDirs<'_> {
         let expected_owner = encode(stamp, incarnation);
         match log_state.owner {
             Some(owner) if owner == expected_owner => {}
-            None if !log_state.in_use() => return Err(self.log_lost(stamp)),
-            _ => return Err(self.exchanged(stamp, self.log)),
+            None if !log_state.in_use() => return Err(self.log_lost_error(stamp)),
+            _ => return Err(self.exchanged_error(stamp, self.log)),
         }
 
         match self.read_state_owner()? {
             Some(owner) if owner == expected_owner => Ok(()),
             None if !state_has_data => Ok(()),
-            _ => Err(self.exchanged(stamp, self.state)),
+            _ => Err(self.exchanged_error(stamp, self.state)),
         }
     }
 
@@ -184,11 +185,11 @@ impl NodeDirs<'_> {
     ///
     /// # Errors
     /// [`OwnershipError::DataDir`], [`OwnershipError::Log`] and [`OwnershipError::Io`].
-    pub fn claim(&self, log: &RaftLog, fresh: Incarnation) -> Result<(), OwnershipError> {
-        let stamp = self.dir.stamped();
+    pub fn claim(&self, log: &RaftLog, new_incarnation: Incarnation) -> Result<(), OwnershipError> {
+        let stamp = self.dir.current_stamp();
         let path = self.dir.path().to_owned();
         let stamp = stamp.ok_or(DataDirError::Unstamped { dir: path })?;
-        let incarnation = stamp.incarnation.unwrap_or(fresh);
+        let incarnation = stamp.incarnation.unwrap_or(new_incarnation);
         let expected_owner = encode(stamp, incarnation);
 
         // The stamp must come last, or a crash in between would look like a lost log.
@@ -210,23 +211,23 @@ impl NodeDirs<'_> {
         if !disk.exists(&file).map_err(io_error("look for", &file))? {
             return Ok(None);
         }
-        let read = disk.open(&file).and_then(|file| file.read_all());
-        read.map(|bytes| Some(bytes.into())).map_err(io_error("read", &file))
+        let content = disk.open(&file).and_then(|file| file.read_all());
+        content.map(|bytes| Some(bytes.into())).map_err(io_error("read", &file))
     }
 
-    fn log_lost(&self, Stamp { cluster, node, .. }: Stamp) -> OwnershipError {
+    fn log_lost_error(&self, Stamp { cluster, node, .. }: Stamp) -> OwnershipError {
         let log = self.log.to_owned();
         let dir = self.dir.path().to_owned();
         OwnershipError::LogLost { log, dir, node, cluster }
     }
 
-    fn exchanged(&self, Stamp { cluster, node, .. }: Stamp, part: &Path) -> OwnershipError {
+    fn exchanged_error(&self, Stamp { cluster, node, .. }: Stamp, part: &Path) -> OwnershipError {
         let part = part.to_owned();
         let dir = self.dir.path().to_owned();
         OwnershipError::Exchanged { part, dir, node, cluster }
     }
 
-    fn old_stamp(&self, part: &Path) -> OwnershipError {
+    fn old_stamp_error(&self, part: &Path) -> OwnershipError {
         OwnershipError::OldStamp { part: part.to_owned(), dir: self.dir.path().to_owned() }
     }
 }

@@ -237,7 +237,7 @@ struct Inner {
     writing: AtomicBool,
     /// The callback that waits for the log, if checkpoints run on the writer's thread. `None` if
     /// they don't.
-    inline: Mutex<Option<SyncLog>>,
+    inline_sync_log: Mutex<Option<SyncLog>>,
 }
 
 /// The replicated state of one node. Clones share it.
@@ -294,7 +294,7 @@ impl State {
             fallback_bytes: AtomicU64::new(0),
             redo_bytes: AtomicU64::new(0),
             writing: AtomicBool::new(false),
-            inline: Mutex::new(None),
+            inline_sync_log: Mutex::new(None),
         };
 
         let state = Self { inner: Arc::new(inner) };
@@ -316,9 +316,9 @@ impl State {
     /// # Panics
     /// If another entry is being applied: only one writer is allowed.
     pub fn begin(&self) -> Result<Changes, StateError> {
-        self.run_inline()?;
+        self.run_inline_checkpoint()?;
         self.inner.gate.wait_below(self.inner.options.overlay_bytes_max)?;
-        Ok(self.write(true))
+        Ok(self.start_writing(true))
     }
 
     /// Starts applying a log entry on a thread that must not block. Returns `None` if the writer
@@ -329,12 +329,15 @@ impl State {
     /// If another entry is being applied.
     #[must_use]
     pub fn try_begin(&self) -> Option<Changes> {
-        self.inner.gate.is_open(self.inner.options.overlay_bytes_max).then(|| self.write(false))
+        self.inner
+            .gate
+            .is_open(self.inner.options.overlay_bytes_max)
+            .then(|| self.start_writing(false))
     }
 
     /// Registers the single writer, and returns its buffer. Its reads may wait for locks and for
     /// the disk only if `may_block` is set.
-    fn write(&self, may_block: bool) -> Changes {
+    fn start_writing(&self, may_block: bool) -> Changes {
         let was_writing = self.inner.writing.swap(true, Ordering::AcqRel);
         assert!(!was_writing, "one writer at a time changes the state");
         Changes::new(self.clone(), may_block)
@@ -402,8 +405,8 @@ impl State {
     }
 
     fn merge(&self, mut layers: RwLockWriteGuard<'_, Layers>, writes: Writes, marker: Marker) {
-        let before = layers.marker().map(|marker| marker.index);
-        assert!(before < Some(marker.index), "entry {} is applied twice", marker.index);
+        let previous_index = layers.marker().map(|marker| marker.index);
+        assert!(previous_index < Some(marker.index), "entry {} is applied twice", marker.index);
         layers.merge(writes, marker);
 
         // Report the size while still holding the lock. Otherwise a checkpoint could finish first,

@@ -36,13 +36,13 @@ fn stamp_is_durable_idempotent_and_immutable() {
     disk.crash(Loss::Unsynced);
 
     let data = open(&disk, ExpectedOwner { cluster: Some(OUR_CLUSTER), node: Some(3) }).unwrap();
-    assert_eq!(data.stamped(), Some(our_stamp(3)));
+    assert_eq!(data.current_stamp(), Some(our_stamp(3)));
 
     // Stamping again succeeds only with the same cluster and node.
     data.stamp(OUR_CLUSTER, 3).unwrap();
     assert!(matches!(data.stamp(OUR_CLUSTER, 4), Err(DataDirError::OtherNode { found: 3, .. })));
     assert!(matches!(data.stamp(OTHER_CLUSTER, 3), Err(DataDirError::OtherCluster { .. })));
-    assert_eq!(data.stamped(), Some(our_stamp(3)));
+    assert_eq!(data.current_stamp(), Some(our_stamp(3)));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn other_cluster_or_node_is_refused_with_explanation() {
 }
 
 #[test]
-fn second_opener_is_refused_until_the_first_is_gone() {
+fn directory_is_locked_until_it_is_closed() {
     let disk = stamped_disk();
     let first = open(&disk, EXPECT_ANY).unwrap();
     assert!(matches!(open(&disk, EXPECT_ANY), Err(DataDirError::InUse { .. })));
@@ -73,7 +73,7 @@ fn second_opener_is_refused_until_the_first_is_gone() {
 }
 
 #[test]
-fn second_opener_is_refused_on_the_real_disk() {
+fn directory_is_locked_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a/b");
     let real = || Arc::new(RealDisk);
@@ -85,7 +85,7 @@ fn second_opener_is_refused_on_the_real_disk() {
 
     drop(first);
     let reopened = DataDir::open(real(), &path, EXPECT_ANY).unwrap();
-    assert_eq!(reopened.stamped(), Some(our_stamp(1)));
+    assert_eq!(reopened.current_stamp(), Some(our_stamp(1)));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn data_directory_is_made_private_but_foreign_directory_keeps_its_mode() {
     use std::fs::{Permissions, metadata, set_permissions};
     use std::os::unix::fs::PermissionsExt as _;
     let home = tempfile::tempdir().unwrap();
-    for (name, after) in [("ours", 0o700), ("foreign", 0o755)] {
+    for (name, expected_mode) in [("ours", 0o700), ("foreign", 0o755)] {
         let dir = home.path().join(name);
         RealDisk.create_dir_all(&dir).unwrap();
         set_permissions(&dir, Permissions::from_mode(0o755)).unwrap();
@@ -102,12 +102,12 @@ fn data_directory_is_made_private_but_foreign_directory_keeps_its_mode() {
         }
 
         assert_eq!(DataDir::open(Arc::new(RealDisk), &dir, EXPECT_ANY).is_ok(), name == "ours");
-        assert_eq!(metadata(&dir).unwrap().permissions().mode() & 0o777, after, "{name}");
+        assert_eq!(metadata(&dir).unwrap().permissions().mode() & 0o777, expected_mode, "{name}");
     }
 }
 
 #[test]
-fn foreign_directory_is_refused_and_left_alone() {
+fn directory_with_unrelated_files_is_refused_and_left_unchanged() {
     let disk = MemDisk::new();
     disk.create_dir_all(dir()).unwrap();
     disk.create_new(&dir().join("thesis.tex")).unwrap();
@@ -194,14 +194,14 @@ fn incarnation_is_durable_idempotent_and_immutable() {
     disk.crash(Loss::Unsynced);
 
     let data = open(&disk, EXPECT_ANY).unwrap();
-    let complete = Stamp { incarnation: Some(incarnation), ..our_stamp(3) };
-    assert_eq!(data.stamped(), Some(complete));
+    let expected_stamp = Stamp { incarnation: Some(incarnation), ..our_stamp(3) };
+    assert_eq!(data.current_stamp(), Some(expected_stamp));
 
     data.set_incarnation(incarnation).unwrap();
     data.stamp(OUR_CLUSTER, 3).unwrap();
     let other = data.set_incarnation(Incarnation([6; 16]));
     assert!(matches!(other, Err(DataDirError::OtherIncarnation { .. })));
-    assert_eq!(data.stamped(), Some(complete));
+    assert_eq!(data.current_stamp(), Some(expected_stamp));
 }
 
 #[test]
@@ -214,27 +214,30 @@ fn crash_anywhere_while_stamping_leaves_nothing_or_the_whole_stamp() {
         for seed in 0..8 {
             let disk = MemDisk::new();
             disk.stop_after(calls);
-            let mut done =
+            let mut must_have_stamp =
                 open(&disk, EXPECT_ANY).and_then(|data| data.stamp(OUR_CLUSTER, 3)).is_ok();
             finished = !disk.stopped();
 
             if seed % 2 == 1 {
                 // Kill and restart first: a stamp that the restart sees must survive a power cut.
                 disk.crash(Loss::Nothing);
-                done |= open(&disk, EXPECT_ANY).unwrap().stamped().is_some();
+                must_have_stamp |= open(&disk, EXPECT_ANY).unwrap().current_stamp().is_some();
             }
             disk.crash(Loss::Some(seed));
 
             let data = open(&disk, EXPECT_ANY).unwrap();
-            assert!(!done || data.stamped().is_some(), "a stamp that was acknowledged is gone");
-            outcomes.push(data.stamped());
+            assert!(
+                !must_have_stamp || data.current_stamp().is_some(),
+                "a stamp that was acknowledged is gone"
+            );
+            outcomes.push(data.current_stamp());
 
             data.stamp(OUR_CLUSTER, 3).unwrap();
-            assert_eq!(data.stamped(), Some(our_stamp(3)));
+            assert_eq!(data.current_stamp(), Some(our_stamp(3)));
         }
 
-        let complete = Some(our_stamp(3));
-        assert!(outcomes.iter().all(|stamp| stamp.is_none() || *stamp == complete));
+        let expected_stamp = Some(our_stamp(3));
+        assert!(outcomes.iter().all(|stamp| stamp.is_none() || *stamp == expected_stamp));
         if finished {
             assert!(calls > 5, "too few crash points were tested");
             return;

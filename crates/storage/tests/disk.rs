@@ -25,9 +25,9 @@ fn power_cut_loses_unsynced_data() {
 
     // Neither this write nor the directory entry of `b` is fsynced.
     file.write_at(b"FIRST and more", 0).unwrap();
-    let nameless = disk.create_new(&path("b")).unwrap();
-    nameless.write_at(b"x", 0).unwrap();
-    nameless.sync().unwrap();
+    let second_file = disk.create_new(&path("b")).unwrap();
+    second_file.write_at(b"x", 0).unwrap();
+    second_file.sync().unwrap();
 
     disk.crash(Loss::Unsynced);
     assert_eq!(disk.content(&path("a")).unwrap(), b"first");
@@ -46,9 +46,9 @@ fn unsynced_data_survives_a_kill_but_not_a_power_cut() {
 }
 
 #[test]
-fn power_cut_may_keep_any_sectors() {
-    let mut kept_all = 0;
-    let mut kept_some = 0;
+fn power_cut_persists_a_random_subset_of_unsynced_sectors() {
+    let mut complete_writes = 0;
+    let mut torn_writes = 0;
     for seed in 0..100 {
         let disk = memory_disk();
         let file = disk.create_new(&path("a")).unwrap();
@@ -61,14 +61,17 @@ fn power_cut_may_keep_any_sectors() {
         disk.crash(Loss::Some(seed));
 
         let content = disk.content(&path("a")).unwrap();
-        let sectors: Vec<_> = content[256..1792].chunks(256).map(|half| half[0]).collect();
+        let halves: Vec<_> = content[256..1792].chunks(256).map(|half| half[0]).collect();
         assert!(content[256..1792].chunks(256).all(|half| half.iter().all(|b| *b == half[0])));
-        assert_eq!((sectors[1], sectors[3]), (sectors[2], sectors[4]), "a sector was torn");
-        kept_all += u32::from(sectors.iter().all(|byte| *byte == 1));
-        kept_some += u32::from(sectors.contains(&0) && sectors.contains(&1));
+        assert_eq!((halves[1], halves[3]), (halves[2], halves[4]), "a sector was torn");
+        complete_writes += u32::from(halves.iter().all(|byte| *byte == 1));
+        torn_writes += u32::from(halves.contains(&0) && halves.contains(&1));
     }
 
-    assert!(kept_all > 0 && kept_some > 50, "{kept_all} whole, {kept_some} in parts");
+    assert!(
+        complete_writes > 0 && torn_writes > 50,
+        "{complete_writes} whole, {torn_writes} in parts"
+    );
 }
 
 #[test]
@@ -93,33 +96,33 @@ fn memory_disk_behaves_like_real_disk() {
     let disks: [(&dyn Disk, PathBuf); 2] =
         [(&RealDisk, real.path().join("x/y")), (&MemDisk::new(), PathBuf::from("/x/y"))];
     for (disk, dir) in disks {
-        let kind = |result: std::io::Result<()>| result.unwrap_err().kind();
+        let error_kind = |result: std::io::Result<()>| result.unwrap_err().kind();
         let file = |name: &str| dir.join(name);
 
-        assert_eq!(kind(disk.list(&dir).map(drop)), ErrorKind::NotFound);
+        assert_eq!(error_kind(disk.list(&dir).map(drop)), ErrorKind::NotFound);
         disk.create_dir_all(&dir).unwrap();
         disk.create_dir_all(&dir).unwrap();
 
-        assert_eq!(kind(disk.open(&file("a")).map(drop)), ErrorKind::NotFound);
-        let a = disk.create_new(&file("a")).unwrap();
-        assert_eq!(kind(disk.create_new(&file("a")).map(drop)), ErrorKind::AlreadyExists);
-        assert!(a.is_empty().unwrap());
+        assert_eq!(error_kind(disk.open(&file("a")).map(drop)), ErrorKind::NotFound);
+        let handle = disk.create_new(&file("a")).unwrap();
+        assert_eq!(error_kind(disk.create_new(&file("a")).map(drop)), ErrorKind::AlreadyExists);
+        assert!(handle.is_empty().unwrap());
 
         // A write beyond the end pads the file with zeros, unless the write is empty.
-        a.write_at(b"tail", 6).unwrap();
-        assert_eq!(a.read_all().unwrap(), b"\0\0\0\0\0\0tail");
-        a.write_at(b"", 99).unwrap();
-        assert_eq!(a.len().unwrap(), 10);
-        a.set_len(8).unwrap();
-        a.preallocate(12).unwrap();
-        assert_eq!(a.read_all().unwrap(), b"\0\0\0\0\0\0ta\0\0\0\0");
+        handle.write_at(b"tail", 6).unwrap();
+        assert_eq!(handle.read_all().unwrap(), b"\0\0\0\0\0\0tail");
+        handle.write_at(b"", 99).unwrap();
+        assert_eq!(handle.len().unwrap(), 10);
+        handle.set_len(8).unwrap();
+        handle.preallocate(12).unwrap();
+        assert_eq!(handle.read_all().unwrap(), b"\0\0\0\0\0\0ta\0\0\0\0");
 
         // Reads stop at the end of the file.
         let mut buffer = [0; 8];
-        assert_eq!(a.read_at(&mut buffer, 10).unwrap(), 2);
-        assert_eq!(a.read_at(&mut buffer, 99).unwrap(), 0);
-        assert_eq!(kind(a.read_exact_at(&mut buffer, 10)), ErrorKind::UnexpectedEof);
-        a.sync().unwrap();
+        assert_eq!(handle.read_at(&mut buffer, 10).unwrap(), 2);
+        assert_eq!(handle.read_at(&mut buffer, 99).unwrap(), 0);
+        assert_eq!(error_kind(handle.read_exact_at(&mut buffer, 10)), ErrorKind::UnexpectedEof);
+        handle.sync().unwrap();
 
         // Replacing and renaming overwrite an existing file.
         disk::replace(disk, &file("b"), b"one").unwrap();
@@ -137,7 +140,7 @@ fn memory_disk_behaves_like_real_disk() {
         assert!(disk.lock(&file("LOCK")).unwrap().is_some());
 
         disk.remove(&file("b")).unwrap();
-        assert_eq!(kind(disk.remove(&file("b"))), ErrorKind::NotFound);
+        assert_eq!(error_kind(disk.remove(&file("b"))), ErrorKind::NotFound);
         assert!(!disk.exists(&file("b")).unwrap());
         disk.remove_dir_all(&dir).unwrap();
         assert!(!disk.exists(&dir).unwrap());

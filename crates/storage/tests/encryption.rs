@@ -61,17 +61,17 @@ impl Node {
 
         let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
         let (log, _) = RaftLog::open(Arc::clone(&disk), &dir.path().join("log"), options)?;
-        let state = dir.path().join("state");
-        let (state, _) = State::open(Arc::clone(&disk), &state, StateOptions::default())?;
+        let state_dir = dir.path().join("state");
+        let (state, _) = State::open(Arc::clone(&disk), &state_dir, StateOptions::default())?;
         Ok(Self { disk, log, state })
     }
 
     /// Appends a log entry, applies it as a row, and runs a checkpoint. Both contain [`SECRET`].
     fn write(&self, index: u64) -> Result<(), Failure> {
-        let (sender, saved) = std::sync::mpsc::channel();
+        let (sender, receiver) = std::sync::mpsc::channel();
         let done = move |outcome| drop(sender.send(outcome));
         self.log.append(index, vec![entry(index)], Box::new(done));
-        saved.recv()??;
+        receiver.recv()??;
 
         let mut changes = self.state.begin()?;
         changes.put(key(index), entry(index).to_vec());
@@ -86,17 +86,17 @@ impl Node {
         let Some(encrypted) = self.disk.encryption() else { return Ok(true) };
         if self.state.wants_base() || self.log.outdated_upto().is_some() {
             let base = self.state.build_base()?.map_or(0, |base| base.marker.index);
-            let (sender, saved) = std::sync::mpsc::channel();
+            let (sender, receiver) = std::sync::mpsc::channel();
             let done = move |outcome| drop(sender.send(outcome));
             self.log.purge(base, Bytes::from_static(b"id"), Box::new(done));
-            saved.recv()??;
+            receiver.recv()??;
         }
         Ok(encrypted.change().unwrap().finish()?)
     }
 
     /// Asserts that the state has the rows 1 to `last`, and that the log has all unpurged entries
     /// up to `last`.
-    fn check(&self, last: u64) {
+    fn assert_has_writes_up_to(&self, last: u64) {
         assert_eq!(self.state.marker(), Some(marker(last)));
         for index in 1..=last {
             assert_eq!(self.state.view().get(&key(index)).unwrap(), Some(entry(index)));
@@ -124,16 +124,16 @@ fn marker(index: u64) -> Marker {
 }
 
 /// Returns the files that contain [`SECRET`] in plaintext.
-fn leaks(disk: &MemDisk) -> Vec<PathBuf> {
+fn leaking_files(disk: &MemDisk) -> Vec<PathBuf> {
     let dirs = ["", "log", "state"].map(|part| Path::new(DIR).join(part));
     let files = dirs
         .iter()
         .flat_map(|dir| disk.list(dir).unwrap().into_iter().map(move |name| dir.join(name)));
-    let leaks = |path: &PathBuf| {
+    let contains_secret = |path: &PathBuf| {
         let content = disk.content(path).unwrap_or_default();
         content.windows(SECRET.len()).any(|bytes| bytes == SECRET)
     };
-    files.filter(leaks).collect()
+    files.filter(contains_secret).collect()
 }
 
 /// Returns the disk of a stopped node that ran with the given keys and wrote entries 1 to 3.
@@ -156,20 +156,23 @@ fn start_error(disk: &MemDisk, names: &[&str]) -> EncryptionError {
 
 #[test]
 fn encrypted_files_contain_no_plaintext() {
-    assert!(leaks(&populated_disk(&["off"])).len() > 2, "the search must detect plaintext");
+    assert!(leaking_files(&populated_disk(&["off"])).len() > 2, "the search must detect plaintext");
 
     let disk = populated_disk(&["a"]);
-    assert!(leaks(&disk).is_empty(), "{:?}", leaks(&disk));
+    assert!(leaking_files(&disk).is_empty(), "{:?}", leaking_files(&disk));
     let node = Node::start(&disk, &["a"]).unwrap();
-    node.check(3);
-    assert!(node.disk.encryption().unwrap().change().unwrap().is_complete(), "a new directory needs no re-encryption");
+    node.assert_has_writes_up_to(3);
+    assert!(
+        node.disk.encryption().unwrap().change().unwrap().is_complete(),
+        "a new directory needs no re-encryption"
+    );
 }
 
 #[test]
 fn wrong_or_missing_key_is_refused_with_advice() {
     let disk = populated_disk(&["a"]);
-    for none in [&[][..], &["off"]] {
-        let error = start_error(&disk, none);
+    for no_keys in [&[][..], &["off"]] {
+        let error = start_error(&disk, no_keys);
         assert!(error.is_key_error() && error.to_string().contains("no key was given"));
     }
 
@@ -178,17 +181,17 @@ fn wrong_or_missing_key_is_refused_with_advice() {
     assert!(error.to_string().contains("Add that one at the end of the list"), "{error}");
 
     // A corrupt `KEYS` file and a missing one each have their own error.
-    let keys = Path::new(DIR).join("KEYS");
+    let keys_file = Path::new(DIR).join("KEYS");
     let copy = disk.fork();
-    disk.flip_bit(&keys, 900);
+    disk.flip_bit(&keys_file, 900);
     assert!(matches!(start_error(&disk, &["a"]), EncryptionError::Damaged { .. }));
 
-    disk.remove(&keys).unwrap();
+    disk.remove(&keys_file).unwrap();
     for names in [&[][..], &["a"], &["off", "a"]] {
         assert!(matches!(start_error(&disk, names), EncryptionError::Lost { .. }));
     }
 
-    Node::start(&copy, &["a"]).unwrap().check(3);
+    Node::start(&copy, &["a"]).unwrap().assert_has_writes_up_to(3);
 }
 
 /// Writes a state file in chunks, reads it at various offsets, and truncates it to many lengths.
@@ -200,17 +203,17 @@ fn encrypted_file_round_trips_and_truncation_is_visible() {
     let disk = EncryptedDisk::new(Arc::new(raw_disk.clone()), keyring);
     let content: Vec<u8> = (0..9_000_u32).map(|offset| (offset / 251 + offset) as u8).collect();
 
-    for piece in [1_000, 4_096, 9_000] {
+    for chunk_len in [1_000, 4_096, 9_000] {
         let file = disk.open_or_create(path).unwrap();
         file.set_len(0).unwrap();
-        for (index, bytes) in content.chunks(piece).enumerate() {
+        for (index, bytes) in content.chunks(chunk_len).enumerate() {
             // Reopen the file to append, as another process would.
             let file = if index == 0 { Arc::clone(&file) } else { disk.open(path).unwrap() };
-            file.write_at(bytes, (index * piece) as u64).unwrap();
+            file.write_at(bytes, (index * chunk_len) as u64).unwrap();
         }
 
         let file = disk.open(path).unwrap();
-        assert_eq!(file.read_all().unwrap(), content, "in pieces of {piece}");
+        assert_eq!(file.read_all().unwrap(), content, "in pieces of {chunk_len}");
         for (offset, len) in [(0, 1), (4_095, 2), (4_096, 4_096), (8_999, 1), (100, 8_000)] {
             let mut found = vec![0; len];
             file.read_exact_at(&mut found, offset as u64).unwrap();
@@ -247,41 +250,52 @@ fn the_stamp_makes_older_releases_refuse_encrypted_files() {
 /// Restarts a node that ran with `old_keys` with `transition_keys`, and cuts the power at each disk
 /// call of the re-encryption. Once that is complete, `final_keys` must open the directory.
 /// `ends_encrypted` is whether the files must then be free of plaintext.
-fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], ends_encrypted: bool) {
-    let original = populated_disk(before);
+fn change_with_power_cuts(
+    old_keys: &[&str],
+    transition_keys: &[&str],
+    final_keys: &[&str],
+    ends_encrypted: bool,
+) {
+    let original = populated_disk(old_keys);
     for loss in [Loss::Unsynced, Loss::Nothing, Loss::Some(7), Loss::Some(0xbeef)] {
-        let mut seen = BTreeSet::new();
+        let mut encryption_states = BTreeSet::new();
         for calls in 0.. {
             let disk = original.fork();
             disk.stop_after(calls);
-            let changed = Node::start(&disk, after).and_then(|node| {
+            let result = Node::start(&disk, transition_keys).and_then(|node| {
                 while !node.replace_files()? {}
                 Ok(())
             });
             let stopped = disk.stopped();
-            assert!(stopped || changed.is_ok(), "{changed:?}");
+            assert!(stopped || result.is_ok(), "{result:?}");
             disk.crash(loss);
 
             // After the crash, the same keys open the directory, and the change resumes.
-            let node = Node::start(&disk, after)
-                .unwrap_or_else(|error| panic!("{after:?}, {loss:?} at call {calls}: {error}"));
-            node.check(3);
+            let node = Node::start(&disk, transition_keys).unwrap_or_else(|error| {
+                panic!("{transition_keys:?}, {loss:?} at call {calls}: {error}")
+            });
+            node.assert_has_writes_up_to(3);
             node.write(4).unwrap();
-            seen.insert(node.disk.encryption().is_some());
+            encryption_states.insert(node.disk.encryption().is_some());
             while !node.replace_files().unwrap() {}
-            node.check(4);
+            node.assert_has_writes_up_to(4);
             drop(node);
             disk.crash(Loss::Unsynced);
 
-            assert_eq!(leaks(&disk).is_empty(), ends_encrypted, "{:?}", leaks(&disk));
-            Node::start(&disk, last).unwrap().check(4);
+            assert_eq!(
+                leaking_files(&disk).is_empty(),
+                ends_encrypted,
+                "{:?}",
+                leaking_files(&disk)
+            );
+            Node::start(&disk, final_keys).unwrap().assert_has_writes_up_to(4);
 
             if !stopped {
                 assert!(calls > 20, "only {calls} crash points were tested");
                 break;
             }
         }
-        assert!(!seen.is_empty());
+        assert!(!encryption_states.is_empty());
     }
 }
 
@@ -313,7 +327,7 @@ fn key_rotation_replaces_old_files_and_invalidates_old_key() {
     disk.crash(Loss::Nothing);
 
     assert!(matches!(start_error(&disk, &["a"]), EncryptionError::WrongKey { .. }));
-    Node::start(&disk, &["b"]).unwrap().check(3);
+    Node::start(&disk, &["b"]).unwrap().assert_has_writes_up_to(3);
 }
 
 /// Returns a disk whose directory began as plaintext and is now fully encrypted.
@@ -364,21 +378,23 @@ fn plaintext_file_in_encrypted_directory_is_refused() {
 #[test]
 fn plaintext_file_added_after_startup_is_refused() {
     let plaintext_disk = populated_disk(&["off"]);
-    let log = Path::new("/other");
+    let other_log_dir = Path::new("/other");
     let segment = Path::new(DIR).join("log/log-0000000000000001");
     for disk in [populated_disk(&["off"]), converted_disk()] {
         let node = Node::start(&disk, &["a"]).unwrap();
         while !node.replace_files().unwrap() {}
 
-        disk.create_dir_all(log).unwrap();
-        let file = log.join("log-0000000000000001");
+        disk.create_dir_all(other_log_dir).unwrap();
+        let file = other_log_dir.join("log-0000000000000001");
         write_file(&disk, &file, &plaintext_disk.content(&segment).unwrap());
 
         let error = node.disk.open(&file).unwrap().read_all().unwrap_err();
         assert!(error.to_string().contains("not encrypted"), "{error}");
 
         let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
-        let Err(error) = RaftLog::open(node.disk, log, options) else { panic!("the plaintext log was opened") };
+        let Err(error) = RaftLog::open(node.disk, other_log_dir, options) else {
+            panic!("the plaintext log was opened")
+        };
         assert!(error.to_string().contains("not encrypted"), "{error}");
     }
 }
@@ -387,8 +403,10 @@ fn plaintext_file_added_after_startup_is_refused() {
 fn plaintext_directory_is_refused_if_encryption_is_required() {
     let disk = populated_disk(&["off"]);
     assert!(matches!(start_error(&disk, &["a", "required"]), EncryptionError::Required { .. }));
-    Node::start(&disk, &[]).unwrap().check(3);
-    Node::start(&populated_disk(&["a", "required"]), &["a", "required"]).unwrap().check(3);
+    Node::start(&disk, &[]).unwrap().assert_has_writes_up_to(3);
+    Node::start(&populated_disk(&["a", "required"]), &["a", "required"])
+        .unwrap()
+        .assert_has_writes_up_to(3);
 }
 
 #[test]
@@ -396,7 +414,7 @@ fn encryption_can_be_reenabled_before_decryption_finishes() {
     let disk = populated_disk(&["a"]);
     Node::start(&disk, &["off", "a"]).unwrap().write(4).unwrap();
     disk.crash(Loss::Nothing);
-    Node::start(&disk, &["a"]).unwrap().check(4);
+    Node::start(&disk, &["a"]).unwrap().assert_has_writes_up_to(4);
 }
 
 #[test]

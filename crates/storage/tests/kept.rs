@@ -24,13 +24,16 @@ struct Fixture {
 
 #[test]
 fn sled_rows_from_commit_3aa9240_are_imported() {
-    let path = assert_opens_intact(&Fixture {
+    let dir = assert_opens_intact(&Fixture {
         commit: "3aa9240",
         applied: 22,
         rows: 35,
         kinds: &[("family", 3), ("cutoff", 1), ("record", 1)],
     });
-    assert!(!path.path().join("state/rows-000001").exists(), "the import must remove the sled directory");
+    assert!(
+        !dir.path().join("state/rows-000001").exists(),
+        "the import must remove the sled directory"
+    );
 }
 
 /// The fixture contains a family that belongs to a grant, a child of that family, an authorization
@@ -103,19 +106,20 @@ fn assert_opens_with(fixture: &Fixture, engines: [StateEngine; 2]) -> tempfile::
         assert_eq!((report.findings, report.rebuilt), (vec![], false));
         assert_eq!(report.applied.expect("the state has a marker").index, fixture.applied);
 
-        let all = state.view().scan(&[0], &[0xff], usize::MAX).expect("the scan succeeds");
-        assert_eq!((all.len() as u64, report.rows), (fixture.rows, Some(fixture.rows)));
+        let all_rows = state.view().scan(&[0], &[0xff], usize::MAX).expect("the scan succeeds");
+        assert_eq!((all_rows.len() as u64, report.rows), (fixture.rows, Some(fixture.rows)));
         for (kind, rows) in fixture.kinds {
-            let found = all.iter().filter(|(key, _)| inspect::kind_name(key) == *kind).count();
-            assert_eq!(found, *rows, "{kind}");
+            let count = all_rows.iter().filter(|(key, _)| inspect::kind_name(key) == *kind).count();
+            assert_eq!(count, *rows, "{kind}");
         }
 
-        for (key, value) in &all {
+        for (key, value) in &all_rows {
             inspect::check(key, value).expect("the row is valid");
         }
         if let Some(base) = state.base() {
             assert!(
-                BaseReader::verify(&RealDisk, &base.path).expect("the base is intact") == fixture.rows
+                BaseReader::verify(&RealDisk, &base.path).expect("the base is intact")
+                    == fixture.rows
             );
         }
     }

@@ -38,7 +38,7 @@ thread_local! {
 }
 
 /// Runs `test` with log encryption enabled.
-fn encrypted(test: fn()) {
+fn run_encrypted(test: fn()) {
     KEYRING.set(Some(Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]))));
     test();
     KEYRING.set(None);
@@ -76,8 +76,8 @@ fn append(log: &RaftLog, first: u64, entries: &[Bytes]) -> Result<(), LogError> 
 
 /// Returns an entry of at least `len` bytes. `version` distinguishes different entries that are
 /// written at the same index.
-fn entry(index: u64, time: u64, len: usize) -> Bytes {
-    let text = format!("entry {index} of {time} ");
+fn entry(index: u64, version: u64, len: usize) -> Bytes {
+    let text = format!("entry {index} of {version} ");
     text.bytes().cycle().take(len.max(text.len())).collect()
 }
 
@@ -90,14 +90,14 @@ fn read_all(log: &RaftLog) -> Vec<(u64, Bytes)> {
     let state = log.state();
     let Some((first, last)) = state.first.zip(state.last) else { return Vec::new() };
 
-    let mut found = Vec::new();
+    let mut all_entries = Vec::new();
     let mut next = first;
     while next <= last {
         let batch = log.read(next, last + 1, 300).unwrap();
         next = batch.last().expect("a non-empty range returns an entry").0 + 1;
-        found.extend(batch);
+        all_entries.extend(batch);
     }
-    found
+    all_entries
 }
 
 /// Returns the paths of the segment files, oldest first.

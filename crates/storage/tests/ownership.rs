@@ -44,24 +44,24 @@ impl Node {
 
         let log_dir = log_dir();
         let state_dir = state_dir();
-        let parts = NodeDirs { dir: &data, log: &log_dir, state: &state_dir };
-        parts.check_log_exists()?;
+        let node_dirs = NodeDirs { dir: &data, log: &log_dir, state: &state_dir };
+        node_dirs.check_log_exists()?;
 
-        let source =
+        let to_ownership_error =
             |source| OwnershipError::Io { operation: "create", path: state_dir.clone(), source };
-        disk.create_dir_all(&state_dir).map_err(source)?;
+        disk.create_dir_all(&state_dir).map_err(to_ownership_error)?;
         let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
         let (log, _) = RaftLog::open(shared(), &log_dir, options)?;
 
-        parts.check(&log, state_has_rows)?;
-        parts.claim(&log, Incarnation([incarnation_byte; 16]))?;
+        node_dirs.check(&log, state_has_rows)?;
+        node_dirs.claim(&log, Incarnation([incarnation_byte; 16]))?;
         Ok(Self { data, log })
     }
 
     fn vote(&self, term: u8) -> Result<(), LogError> {
         let (sender, receiver) = mpsc::channel();
         let vote = Bytes::copy_from_slice(&[term]);
-        self.log.save_vote(vote, Box::new(move |saved| sender.send(saved).unwrap()));
+        self.log.save_vote(vote, Box::new(move |result| sender.send(result).unwrap()));
         receiver.recv().unwrap()
     }
 
@@ -94,7 +94,7 @@ fn node_restarts_with_its_own_log_and_state() {
     for state_has_rows in [false, true] {
         let node = Node::start(&disk, 2, state_has_rows).unwrap();
         assert_eq!(node.term(), Some(1));
-        assert_eq!(node.data.stamped().unwrap().incarnation, Some(Incarnation([1; 16])));
+        assert_eq!(node.data.current_stamp().unwrap().incarnation, Some(Incarnation([1; 16])));
     }
 }
 
@@ -108,8 +108,8 @@ fn a_lost_log_is_distinguished_from_a_new_one() {
     let error = start_error(&disk, false);
     assert!(matches!(error, OwnershipError::LogLost { node: 3, cluster: CLUSTER, .. }), "{error}");
     let message = error.to_string();
-    for word in ["/srv/jeton/log", "cluster remove 3", "empty /srv/jeton", "cluster add"] {
-        assert!(message.contains(word), "{word}: {message}");
+    for fragment in ["/srv/jeton/log", "cluster remove 3", "empty /srv/jeton", "cluster add"] {
+        assert!(message.contains(fragment), "{fragment}: {message}");
     }
 
     assert_eq!(disk.list(dir()).unwrap(), before, "a refused start must not create files");
@@ -145,7 +145,7 @@ fn node_with_lost_state_can_start_from_its_log() {
 
 /// The other directory has the same cluster and node id, but a different incarnation.
 #[test]
-fn parts_of_another_directory_are_refused() {
+fn log_or_state_from_another_data_directory_is_refused() {
     let other = MemDisk::new();
     Node::start(&other, 8, false).unwrap().vote(5).unwrap();
 
@@ -176,9 +176,9 @@ fn stale_stamp_with_a_used_log_is_refused() {
     drop(data);
 
     // Save the stamp before it has an incarnation, and restore it after the node has voted.
-    let before = disk.content(&dir().join("STAMP")).unwrap();
+    let old_stamp = disk.content(&dir().join("STAMP")).unwrap();
     Node::start(&disk, 1, false).unwrap().vote(1).unwrap();
-    disk.damage(&dir().join("STAMP"), |bytes| bytes.clone_from(&before));
+    disk.damage(&dir().join("STAMP"), |bytes| bytes.clone_from(&old_stamp));
 
     let error = start_error(&disk, false);
     assert!(matches!(error, OwnershipError::OldStamp { .. }), "{error}");
@@ -193,17 +193,20 @@ fn every_segment_records_its_owner() {
     for index in 0..8 {
         let (sender, receiver) = mpsc::channel();
         let entry = vec![Bytes::from(vec![1; 2000])];
-        node.log.append(index, entry, Box::new(move |saved| sender.send(saved).unwrap()));
+        node.log.append(index, entry, Box::new(move |result| sender.send(result).unwrap()));
         receiver.recv().unwrap().unwrap();
     }
 
     let (sender, receiver) = mpsc::channel();
     let log_id = Bytes::from_static(b"id");
-    node.log.purge(6, log_id, Box::new(move |saved| sender.send(saved).unwrap()));
+    node.log.purge(6, log_id, Box::new(move |result| sender.send(result).unwrap()));
     receiver.recv().unwrap().unwrap();
     drop(node);
 
-    assert!(!disk.exists(&log_dir().join("log-0000000000000001")).unwrap(), "the first segment must be purged");
+    assert!(
+        !disk.exists(&log_dir().join("log-0000000000000001")).unwrap(),
+        "the first segment must be purged"
+    );
     assert_eq!(Node::start(&disk, 3, true).unwrap().term(), Some(1));
 }
 

@@ -26,9 +26,9 @@ fn directory_of_an_interrupted_restore_is_refused() {
         drop(dir);
         disk.crash(Loss::Some(7));
 
-        let refused = open(&disk).unwrap_err();
-        assert!(matches!(refused, DataDirError::HalfRestored { .. }), "{refused}");
-        assert!(refused.to_string().contains("empty the directory and restore again"));
+        let error = open(&disk).unwrap_err();
+        assert!(matches!(error, DataDirError::HalfRestored { .. }), "{error}");
+        assert!(error.to_string().contains("empty the directory and restore again"));
 
         // Once the directory is emptied, a new restore can begin.
         disk.remove_dir_all(Path::new(DIR)).unwrap();
@@ -47,6 +47,6 @@ fn completed_restore_opens_and_refuses_another_restore() {
     disk.crash(Loss::Some(7));
 
     let dir = open(&disk).unwrap();
-    assert_eq!(dir.stamped().unwrap().node, 1);
+    assert_eq!(dir.current_stamp().unwrap().node, 1);
     assert!(matches!(dir.begin_restore(), Err(DataDirError::NotEmpty { .. })));
 }

@@ -33,17 +33,17 @@ fn plaintext(len: usize) -> Vec<u8> {
     (0..len).map(|offset| (offset / 251 + offset) as u8).collect()
 }
 
-fn encrypt(plaintext: &[u8], piece: usize) -> Vec<u8> {
+fn encrypt(plaintext: &[u8], chunk_len: usize) -> Vec<u8> {
     let file = file(&[]);
     let mut writer =
         SealedWriter::begin(Arc::clone(&file), &passphrase("right"), [7; 32], LOW_COST).unwrap();
-    plaintext.chunks(piece).for_each(|piece| writer.write(piece).unwrap());
+    plaintext.chunks(chunk_len).for_each(|chunk| writer.write(chunk).unwrap());
     writer.finish().unwrap();
     file.read_all().unwrap()
 }
 
 /// Decrypts all of `content` with the given passphrase.
-fn read(content: &[u8], secret: &str) -> Result<Vec<u8>, SealedError> {
+fn decrypt(content: &[u8], secret: &str) -> Result<Vec<u8>, SealedError> {
     let opened = SealedFile::open(file(content), &passphrase(secret))?;
     opened.read_all().map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => *error.into_inner().unwrap().downcast().unwrap(),
@@ -65,7 +65,7 @@ fn plaintext_of_any_length_round_trips() {
     ] {
         let plaintext = plaintext(len);
         let content = encrypt(&plaintext, 10_007);
-        assert_eq!(read(&content, "right").unwrap(), plaintext, "{len} bytes");
+        assert_eq!(decrypt(&content, "right").unwrap(), plaintext, "{len} bytes");
         assert_eq!(content, encrypt(&plaintext, FRAME_BYTES), "the write size must not matter");
 
         let frames = len.div_ceil(FRAME_BYTES).max(1);
@@ -85,9 +85,9 @@ fn any_offset_can_be_read_directly() {
     let opened = SealedFile::open(file(&content), &passphrase("right")).unwrap();
 
     for offset in [3 * FRAME_BYTES, FRAME_BYTES - 3, 0, 2 * FRAME_BYTES + 9] {
-        let mut piece = [0; 5];
-        opened.read_exact_at(&mut piece, offset as u64).unwrap();
-        assert_eq!(piece, plaintext[offset..offset + 5], "at {offset}");
+        let mut buffer = [0; 5];
+        opened.read_exact_at(&mut buffer, offset as u64).unwrap();
+        assert_eq!(buffer, plaintext[offset..offset + 5], "at {offset}");
     }
 
     assert_eq!(opened.read_at(&mut [0; 5], plaintext.len() as u64).unwrap(), 0, "end of file");
@@ -95,15 +95,15 @@ fn any_offset_can_be_read_directly() {
 }
 
 #[test]
-fn another_passphrase_is_distinguished_from_damage() {
+fn incorrect_passphrase_is_distinguished_from_corruption() {
     let content = encrypt(&plaintext(100), 100);
-    assert!(matches!(read(&content, "wrong"), Err(SealedError::Passphrase)));
+    assert!(matches!(decrypt(&content, "wrong"), Err(SealedError::Passphrase)));
     assert!(Passphrase::new(Vec::new()).is_none(), "an empty passphrase must be refused");
     assert_eq!(format!("{:?}", passphrase("right")), "Passphrase(…)");
 }
 
 #[test]
-fn every_flipped_bit_is_noticed() {
+fn every_flipped_bit_is_detected() {
     let plaintext = plaintext(2 * FRAME_BYTES + 300);
     let content = encrypt(&plaintext, FRAME_BYTES);
     let header = 0..HEADER_BYTES;
@@ -112,7 +112,7 @@ fn every_flipped_bit_is_noticed() {
     for offset in header.chain(frames) {
         let mut flipped = content.clone();
         flipped[offset] ^= 1 << (offset % 8);
-        let error = read(&flipped, "right").unwrap_err();
+        let error = decrypt(&flipped, "right").unwrap_err();
         match offset {
             0..8 => assert!(matches!(error, SealedError::NotSealed), "byte {offset}: {error}"),
             8..HEADER_BYTES => assert!(matches!(error, SealedError::Header), "{offset}: {error}"),
@@ -130,10 +130,11 @@ fn every_flipped_bit_is_noticed() {
 fn truncation_at_any_length_is_detected() {
     let content = encrypt(&plaintext(2 * FRAME_BYTES + 300), FRAME_BYTES);
     let ends_of_frames = [0, 1, 2].map(|frames| HEADER_BYTES + frames * SEALED_FRAME_BYTES);
-    let cuts = (0..content.len()).step_by(1_009).chain(0..HEADER_BYTES + 20).chain(ends_of_frames);
+    let lengths =
+        (0..content.len()).step_by(1_009).chain(0..HEADER_BYTES + 20).chain(ends_of_frames);
 
-    for len in cuts {
-        let error = read(&content[..len], "right").unwrap_err();
+    for len in lengths {
+        let error = decrypt(&content[..len], "right").unwrap_err();
         let detected = matches!(
             error,
             SealedError::NotSealed | SealedError::Short { .. } | SealedError::Frame { .. }
@@ -142,7 +143,7 @@ fn truncation_at_any_length_is_detected() {
     }
 
     let longer = [&content[..], &[0; 40]].concat();
-    assert!(matches!(read(&longer, "right"), Err(SealedError::Frame { .. })));
+    assert!(matches!(decrypt(&longer, "right"), Err(SealedError::Frame { .. })));
 }
 
 #[test]
@@ -155,10 +156,10 @@ fn reordered_missing_and_foreign_frames_are_detected() {
     let mut swapped = content.clone();
     swapped[frame_range(0)].copy_from_slice(&content[frame_range(1)]);
     swapped[frame_range(1)].copy_from_slice(&content[frame_range(0)]);
-    assert!(matches!(read(&swapped, "right"), Err(SealedError::Frame { .. })));
+    assert!(matches!(decrypt(&swapped, "right"), Err(SealedError::Frame { .. })));
 
     let dropped = [&content[..HEADER_BYTES], &content[frame_range(1).start..]].concat();
-    assert!(matches!(read(&dropped, "right"), Err(SealedError::Frame { .. })));
+    assert!(matches!(decrypt(&dropped, "right"), Err(SealedError::Frame { .. })));
 
     // Splice in a frame from a file with the same plaintext and passphrase, but a different salt.
     let other = file(&[]);
@@ -167,20 +168,20 @@ fn reordered_missing_and_foreign_frames_are_detected() {
     writer.write(&plaintext(3 * FRAME_BYTES)).unwrap();
     writer.finish().unwrap();
 
-    let mut grafted = content.clone();
-    grafted[frame_range(1)].copy_from_slice(&other.read_all().unwrap()[frame_range(1)]);
-    assert!(matches!(read(&grafted, "right"), Err(SealedError::Frame { .. })));
+    let mut spliced = content.clone();
+    spliced[frame_range(1)].copy_from_slice(&other.read_all().unwrap()[frame_range(1)]);
+    assert!(matches!(decrypt(&spliced, "right"), Err(SealedError::Frame { .. })));
 }
 
 #[test]
 fn tampered_header_or_excessive_cost_is_refused() {
     let content = encrypt(b"x", 1);
     let error_with_byte = |offset: usize, byte: u8| {
-        let mut hostile = content.clone();
-        hostile[offset] = byte;
-        let crc = crc32fast::hash(&hostile[..HEADER_BYTES - 4]).to_be_bytes();
-        hostile[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&crc);
-        read(&hostile, "right").unwrap_err()
+        let mut tampered = content.clone();
+        tampered[offset] = byte;
+        let crc = crc32fast::hash(&tampered[..HEADER_BYTES - 4]).to_be_bytes();
+        tampered[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&crc);
+        decrypt(&tampered, "right").unwrap_err()
     };
 
     // Byte 9 of the header is the version's low byte, byte 10 the cost, and byte 11 begins the
@@ -194,9 +195,9 @@ fn tampered_header_or_excessive_cost_is_refused() {
     assert!(matches!(error_with_byte(10, 5), SealedError::Passphrase));
     assert!(matches!(error_with_byte(11, 0), SealedError::Passphrase));
 
-    let too_much =
+    let error =
         SealedWriter::begin(file(&[]), &passphrase("right"), [7; 32], Cost(19)).err().unwrap();
-    assert_eq!(too_much.kind(), io::ErrorKind::InvalidInput);
+    assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
 }
 
 /// An independent implementation generated [`GOLDEN`] from the description of version 1 in

@@ -56,10 +56,10 @@ impl DiskStore {
         let dir = if has_space { tempfile::tempdir_in(ram_disk) } else { tempfile::tempdir() };
         let dir = dir.unwrap();
 
-        let mut disk =
+        let mut store =
             Self { dir, state: None, engine, machine: Machine::new(), lines: 0, open_count: 0 };
-        disk.open();
-        disk
+        store.open();
+        store
     }
 
     fn state(&self) -> &State {
@@ -75,7 +75,10 @@ impl DiskStore {
 
         self.machine = report.applied.map_or_else(Machine::new, |marker| {
             let meta = codec::decode::<Meta>(&marker.opaque, META_BYTES_MAX).unwrap();
-            assert_eq!(marker.rows, meta.rows, "the marker and the machine must have the same digest");
+            assert_eq!(
+                marker.rows, meta.rows,
+                "the marker and the machine must have the same digest"
+            );
             Machine::restore(&meta)
         });
         self.state = Some(state);
@@ -111,7 +114,7 @@ impl Store for DiskStore {
         changes.commit(Marker { index: index.0, rows: meta.rows, opaque });
     }
 
-    fn turn_the_page(&mut self) {
+    fn after_command(&mut self) {
         self.lines += 1;
         if self.lines.is_multiple_of(LINES_PER_RESTART) {
             self.state().checkpoint(&|_| Ok(())).unwrap();
@@ -130,7 +133,7 @@ impl Store for DiskStore {
     }
 }
 
-fn check(path: &Path, engine: StateEngine) {
+fn check_transcript(path: &Path, engine: StateEngine) {
     let name = path.display();
     let text = std::fs::read_to_string(path).unwrap();
     let mut story = Story::over(DiskStore::new(engine));
@@ -148,14 +151,14 @@ fn check(path: &Path, engine: StateEngine) {
 /// Runs one quarter of the transcripts, so that four tests can run in parallel.
 fn check_part(part: usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/tests/transcripts");
-    let found = std::fs::read_dir(folder).unwrap();
-    let mut paths: Vec<_> = found.map(|entry| entry.unwrap().path()).collect();
+    let dir_entries = std::fs::read_dir(folder).unwrap();
+    let mut paths: Vec<_> = dir_entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert!(paths.len() > 40, "the transcripts have moved");
 
     for path in paths.iter().skip(part).step_by(4) {
-        check(path, StateEngine::Native);
-        check(path, StateEngine::Sled);
+        check_transcript(path, StateEngine::Native);
+        check_transcript(path, StateEngine::Sled);
     }
 }
 

@@ -37,7 +37,7 @@ const REDIS_PREFIX: &[u8] = b"*";
 /// Timeout for sending the error response to a refused caller.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The error message for callers that connect without TLS to a port that requires it.
-const TLS_ONLY: &str = "this port speaks TLS only";
+const TLS_REQUIRED_MESSAGE: &str = "this port speaks TLS only";
 
 /// The result of a caller's TLS handshake. It is set before the first request is read.
 #[derive(Debug, Default)]
@@ -166,7 +166,7 @@ impl IncomingConnection {
     /// connection has failed its probation, or if the caller's certificate is revoked.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_probation(cx)?;
-        let opened = self.poll_handshake(cx);
+        let handshake_poll = self.poll_handshake(cx);
 
         // Check for revocation on writes as well as reads, so that a caller that only receives data
         // is disconnected, too.
@@ -176,7 +176,7 @@ impl IncomingConnection {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, message)));
         }
 
-        opened
+        handshake_poll
     }
 
     fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -229,7 +229,7 @@ impl IncomingConnection {
     fn refuse(&mut self, stream: TcpStream, refusal: Vec<u8>) {
         self.state = State::Closed;
         self.probation_outcome = None;
-        tokio::spawn(refuse(stream, refusal, self.probation.take()));
+        tokio::spawn(send_refusal(stream, refusal, self.probation.take()));
     }
 
     fn detect_tls(&mut self, prefix: &[u8]) -> io::Result<()> {
@@ -257,7 +257,7 @@ impl IncomingConnection {
 /// Sends `refusal` to the caller, and then reads until the caller disconnects. Closing a socket
 /// with unread data would reset the connection, and the caller could lose the response. The socket
 /// can still be evicted meanwhile.
-async fn refuse(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<Probation>>) {
+async fn send_refusal(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<Probation>>) {
     let respond = async {
         stream.write_all(&refusal).await?;
         stream.shutdown().await?;
@@ -280,9 +280,10 @@ async fn refuse(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<P
 /// Encodes [`TLS_REQUIRED_MESSAGE`] as an error in the protocol that the caller's first bytes
 /// indicate: Redis, HTTP/2 or HTTP/1.1.
 fn encode_refusal(prefix: &[u8]) -> Vec<u8> {
-    let message = TLS_ONLY.as_bytes();
+    let message = TLS_REQUIRED_MESSAGE.as_bytes();
     if prefix.starts_with(REDIS_PREFIX) {
-        return format!("-ERR {TLS_ONLY}: use rediss:// and trust its authority\r\n").into_bytes();
+        return format!("-ERR {TLS_REQUIRED_MESSAGE}: use rediss:// and trust its authority\r\n")
+            .into_bytes();
     }
 
     if prefix.starts_with(HTTP2_PREFIX) {
@@ -297,7 +298,7 @@ fn encode_refusal(prefix: &[u8]) -> Vec<u8> {
     let length = message.len() + 1;
     format!(
         "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\
-         Content-Length: {length}\r\n\r\n{TLS_ONLY}\n"
+         Content-Length: {length}\r\n\r\n{TLS_REQUIRED_MESSAGE}\n"
     )
     .into_bytes()
 }
@@ -334,20 +335,20 @@ impl AsyncRead for IncomingConnection {
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_open(cx))?;
 
-        let before = buf.filled().len();
-        let read = match &mut self.state {
+        let filled_before = buf.filled().len();
+        let result = match &mut self.state {
             State::Open(stream) => Pin::new(stream).poll_read(cx, buf),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         };
 
         // During the probation, received bytes count towards the port's memory limit.
         if let (Some(_), Some(probation)) = (&self.probation_outcome, &self.probation)
-            && read.is_ready()
+            && result.is_ready()
         {
-            probation.record_received(buf.filled().len() - before);
+            probation.record_received(buf.filled().len() - filled_before);
         }
 
-        read
+        result
     }
 }
 

@@ -54,14 +54,14 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
 
     loop {
         let next = remaining.next();
-        let is_last = next.is_none();
+        let all_started = next.is_none();
         if let Some(address) = next {
             attempts.spawn(TcpStream::connect(address));
         }
 
         // Wait for an attempt to finish. While addresses remain, wait only briefly before starting
         // the next attempt.
-        let result = if is_last {
+        let result = if all_started {
             attempts.join_next().await
         } else {
             match timeout(CONNECT_ATTEMPT_DELAY, attempts.join_next()).await {
@@ -76,7 +76,7 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
                 return Ok(stream);
             }
             Some(Ok(Err(error))) => last_error = error,
-            Some(Err(panicked)) => last_error = io::Error::other(panicked),
+            Some(Err(join_error)) => last_error = io::Error::other(join_error),
             None => return Err(last_error),
         }
     }
@@ -84,10 +84,10 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
 
 /// Reorders addresses so that IPv6 and IPv4 alternate, because often only one of the two families
 /// works. Keeps the resolver's order within each family.
-fn interleave_families(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    let first_is_v6 = found.first().is_some_and(SocketAddr::is_ipv6);
+fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let first_is_v6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (mut preferred, mut fallback): (Vec<_>, Vec<_>) =
-        found.into_iter().partition(|address| address.is_ipv6() == first_is_v6);
+        addresses.into_iter().partition(|address| address.is_ipv6() == first_is_v6);
     let mut preferred = preferred.drain(..);
     let mut fallback = fallback.drain(..);
 

@@ -95,10 +95,10 @@ impl ClientTls {
         connect: impl Future<Output = io::Result<S>>,
     ) -> io::Result<OutgoingConnection> {
         // Read the files on a detached thread, because a read from a lost mount can hang forever.
-        let files = self.files.authorities.to_string_lossy();
+        let ca_path = self.files.authorities.to_string_lossy();
         let this = Arc::clone(self);
         let cached =
-            run_detached(&files, move || this.config()).await?.map_err(io::Error::other)?;
+            run_detached(&ca_path, move || this.config()).await?.map_err(io::Error::other)?;
 
         let name = self.server_name.as_deref().unwrap_or(host);
         let stream = handshake(Arc::clone(&cached.client), name, connect.await?).await;
@@ -193,20 +193,20 @@ impl Dialer {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let default_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
         let port = uri.port_u16().unwrap_or(default_port);
-        let tcp = || addresses::connect(&host, port);
+        let connect_tcp = || addresses::connect(&host, port);
 
         match self.0 {
-            Route::Plain => tcp().await.map(OutgoingConnection::new),
+            Route::Plain => connect_tcp().await.map(OutgoingConnection::new),
             Route::Simulated(network) => {
                 network.connect(host, port).await.map(OutgoingConnection::new)
             }
-            Route::Server(tls) => tls.secure(&host, tcp()).await,
+            Route::Server(tls) => tls.secure(&host, connect_tcp()).await,
             Route::Member(local_port, verifier) => {
-                let config = local_port.client().ok_or(io::ErrorKind::InvalidInput)?;
-                let stream = match handshake(config, &host, tcp().await?).await {
+                let config = local_port.client_config().ok_or(io::ErrorKind::InvalidInput)?;
+                let stream = match handshake(config, &host, connect_tcp().await?).await {
                     Ok(stream) => stream,
                     Err(error) if local_port.mode() == Mode::Prefer && peer_lacks_tls(&error) => {
-                        return tcp().await.map(OutgoingConnection::new);
+                        return connect_tcp().await.map(OutgoingConnection::new);
                     }
                     Err(error) => return Err(with_advice(&error)),
                 };
@@ -214,8 +214,8 @@ impl Dialer {
                 let certificate = peer_certificate(&stream);
                 let names = certificate.as_ref().map(|peer| peer.names.clone()).unwrap_or_default();
                 let member = certificate.map(|certificate| (local_port, certificate));
-                let dialed = OutgoingConnection { member, ..OutgoingConnection::new(stream) };
-                dialed.check_revocation()?;
+                let connection = OutgoingConnection { member, ..OutgoingConnection::new(stream) };
+                connection.check_revocation()?;
 
                 // The handshake has verified only the CA. Now check that the certificate belongs to
                 // the expected member.
@@ -226,7 +226,7 @@ impl Dialer {
                     io::Error::new(io::ErrorKind::PermissionDenied, why)
                 })?;
 
-                Ok(dialed)
+                Ok(connection)
             }
         }
     }

@@ -94,7 +94,7 @@ impl Material {
     /// Reads all files whose path is not empty.
     pub(crate) fn read(files: &Files) -> Result<Self, TlsError> {
         let mut hasher = Sha256::new();
-        let mut read = |path: &Path| -> Result<Option<Zeroizing<Vec<u8>>>, TlsError> {
+        let mut read_and_hash = |path: &Path| -> Result<Option<Zeroizing<Vec<u8>>>, TlsError> {
             if path.as_os_str().is_empty() {
                 return Ok(None);
             }
@@ -104,9 +104,9 @@ impl Material {
             Ok(Some(text))
         };
 
-        let certificate = read(&files.certificate)?;
-        let key = read(&files.key)?;
-        let authorities = read(&files.authorities)?;
+        let certificate = read_and_hash(&files.certificate)?;
+        let key = read_and_hash(&files.key)?;
+        let authorities = read_and_hash(&files.authorities)?;
 
         let identity = match (certificate, key) {
             (Some(certificate), Some(key)) => Some(load_identity(files, &certificate, &key)?),
@@ -134,7 +134,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 /// Parses a DER certificate. Returns `None` if it is malformed.
 pub(crate) fn parse_certificate(der: &CertificateDer<'_>) -> Option<Certificate> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
-    let digits = Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect();
+    let fingerprint = Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect();
     let usage = parsed.extended_key_usage().ok()?;
 
     Some(Certificate {
@@ -143,7 +143,7 @@ pub(crate) fn parse_certificate(der: &CertificateDer<'_>) -> Option<Certificate>
         names: Names::from_certificate(&parsed),
         not_before: u64::try_from(parsed.validity().not_before.timestamp()).unwrap_or(0),
         not_after: u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0),
-        fingerprint: digits,
+        fingerprint,
         ids: vec![revoked::id(parsed.issuer(), parsed.raw_serial())],
     })
 }
@@ -187,10 +187,11 @@ pub(crate) fn read_pem_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError>
 fn parse_certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let content_error =
         |problem: &str| TlsError::Content { path: path.to_owned(), problem: problem.to_owned() };
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    let found = found.map_err(|error| content_error(&format!("is damaged: {error}")))?;
-    if !found.is_empty() {
-        return Ok(found);
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    let certificates =
+        certificates.map_err(|error| content_error(&format!("is damaged: {error}")))?;
+    if !certificates.is_empty() {
+        return Ok(certificates);
     }
 
     Err(content_error(if contains_bytes(text, b"PRIVATE KEY-----") {
@@ -248,15 +249,16 @@ fn load_identity(
 /// Returns an error message if the certificate is expired or not yet valid.
 fn validity_problem(der: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
-    let begins = parsed.validity().not_before;
-    let ends = parsed.validity().not_after;
+    let not_before = parsed.validity().not_before;
+    let not_after = parsed.validity().not_after;
     let now = i64::try_from(UnixTime::now().as_secs()).ok()?;
 
-    if ends.timestamp() < now {
-        return Some(format!("expired on {ends}: renew it"));
+    if not_after.timestamp() < now {
+        return Some(format!("expired on {not_after}: renew it"));
     }
-    let early = begins.timestamp() > now;
-    early.then(|| format!("is valid from {begins} on: is this machine's clock right?"))
+    let is_not_yet_valid = not_before.timestamp() > now;
+    is_not_yet_valid
+        .then(|| format!("is valid from {not_before} on: is this machine's clock right?"))
 }
 
 fn parse_roots(path: &Path, text: &[u8]) -> Result<RootCertStore, TlsError> {
@@ -272,11 +274,12 @@ fn parse_roots(path: &Path, text: &[u8]) -> Result<RootCertStore, TlsError> {
 
 /// Loads the CAs from the operating system's trust store.
 pub(crate) fn system_roots() -> Result<RootCertStore, TlsError> {
-    let found = rustls_native_certs::load_native_certs();
+    let native_certs = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
+    roots.add_parsable_certificates(native_certs.certs);
     if roots.is_empty() {
-        let reason = found.errors.first().map_or("there are none".to_owned(), ToString::to_string);
+        let reason =
+            native_certs.errors.first().map_or("there are none".to_owned(), ToString::to_string);
         return Err(TlsError::System(reason));
     }
     Ok(roots)

@@ -44,7 +44,7 @@ impl Names {
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         self.uris.iter().any(|uri| uri == name)
-            || self.dns.iter().any(|known| known.eq_ignore_ascii_case(name))
+            || self.dns.iter().any(|dns_name| dns_name.eq_ignore_ascii_case(name))
     }
 
     /// Returns whether the certificate is valid for `name`: it contains that name or IP address, or
@@ -56,10 +56,10 @@ impl Names {
         }
 
         let parent = name.split_once('.').map(|(_, parent)| parent);
-        let wildcards = self.dns.iter().filter_map(|known| known.strip_prefix("*."));
-        wildcards
-            .into_iter()
-            .any(|known| parent.is_some_and(|domain| domain.eq_ignore_ascii_case(known)))
+        let wildcards = self.dns.iter().filter_map(|dns_name| dns_name.strip_prefix("*."));
+        wildcards.into_iter().any(|wildcard_domain| {
+            parent.is_some_and(|domain| domain.eq_ignore_ascii_case(wildcard_domain))
+        })
     }
 
     /// Returns all names as a comma-separated list, for use in messages.

@@ -144,7 +144,7 @@ impl Port {
         self.revoked.load().contains(certificate)
     }
 
-    pub(crate) fn client(&self) -> Option<Arc<ClientConfig>> {
+    pub(crate) fn client_config(&self) -> Option<Arc<ClientConfig>> {
         self.current.load().client.clone()
     }
 }
@@ -156,12 +156,12 @@ impl CurrentConfig {
         callers: Callers,
         files: &Files,
     ) -> Result<Self, TlsError> {
-        let missing = |what: &str| TlsError::Content {
+        let missing_error = |what: &str| TlsError::Content {
             path: files.certificate.clone(),
             problem: format!("needs {what}, too"),
         };
         let (identity, certificate) =
-            material.identity.ok_or_else(|| missing("its private key"))?;
+            material.identity.ok_or_else(|| missing_error("its private key"))?;
         let resolver = Arc::new(SingleCertAndKey::from(identity));
 
         // Configure incoming connections. Only members must present a certificate.
@@ -170,7 +170,7 @@ impl CurrentConfig {
         let server = match (&material.authorities, callers) {
             (None, Callers::Clients) => server.with_no_client_auth(),
             (None, Callers::Members) => {
-                return Err(missing("the authorities of the other members"));
+                return Err(missing_error("the authorities of the other members"));
             }
             (Some(authorities), callers) => {
                 let authorities = Arc::clone(authorities);

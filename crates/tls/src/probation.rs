@@ -68,7 +68,7 @@ struct Counts {
     passed: usize,
     /// The connections whose callers have not identified themselves yet, by connection number, and
     /// so oldest first.
-    waiting: BTreeMap<u64, PendingConnection>,
+    pending: BTreeMap<u64, PendingConnection>,
     /// The number of connections on probation per address.
     addresses: BTreeMap<Option<IpAddr>, usize>,
     /// The total memory of the connections on probation, excluding the first [`EXEMPT_BYTES`] of
@@ -107,12 +107,12 @@ pub struct Probation {
     /// Whether the connection has ever reached [`Stage::Passed`]. Unlike `stage`, this can be read
     /// without a lock.
     has_passed: AtomicBool,
-    evicted: Notify,
+    eviction_signal: Notify,
     /// Whether the connection was evicted for its memory use, and so gets no grace period.
     is_too_large: AtomicBool,
     has_tls: AtomicBool,
     is_idle: AtomicBool,
-    received: AtomicUsize,
+    received_bytes: AtomicUsize,
     socket: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
@@ -124,36 +124,37 @@ impl PendingConnection {
 
 impl Counts {
     fn open_count(&self) -> usize {
-        self.passed + self.waiting.len()
+        self.passed + self.pending.len()
     }
 
-    fn insert(&mut self, waiting: PendingConnection) {
-        *self.addresses.entry(waiting.address).or_default() += 1;
-        self.bytes += waiting.counted_bytes();
-        self.waiting.insert(waiting.probation.number, waiting);
+    fn insert(&mut self, connection: PendingConnection) {
+        *self.addresses.entry(connection.address).or_default() += 1;
+        self.bytes += connection.counted_bytes();
+        self.pending.insert(connection.probation.number, connection);
     }
 
     fn remove(&mut self, number: u64) -> Option<PendingConnection> {
-        let waiting = self.waiting.remove(&number)?;
-        self.bytes -= waiting.counted_bytes();
-        match self.addresses.get_mut(&waiting.address) {
+        let connection = self.pending.remove(&number)?;
+        self.bytes -= connection.counted_bytes();
+        match self.addresses.get_mut(&connection.address) {
             Some(count @ 2..) => *count -= 1,
-            _ => drop(self.addresses.remove(&waiting.address)),
+            _ => drop(self.addresses.remove(&connection.address)),
         }
-        Some(waiting)
+        Some(connection)
     }
 
     /// Evicts the oldest connection on probation that was accepted before `number`. If one address
     /// has more than half of the connections on probation, only its connections are candidates.
     fn evict_before(&mut self, number: u64) {
-        let crowded = self.addresses.iter().find(|(_, count)| **count > self.waiting.len() / 2);
-        let is_candidate = |waiting: &PendingConnection| {
-            crowded.is_none_or(|(address, _)| *address == waiting.address)
+        let dominant_address =
+            self.addresses.iter().find(|(_, count)| **count > self.pending.len() / 2);
+        let is_candidate = |connection: &PendingConnection| {
+            dominant_address.is_none_or(|(address, _)| *address == connection.address)
         };
 
-        let oldest = self.waiting.range(..number).find(|(_, waiting)| is_candidate(waiting));
+        let oldest = self.pending.range(..number).find(|(_, connection)| is_candidate(connection));
         if let Some(oldest) = oldest.map(|(number, _)| *number).and_then(|id| self.remove(id)) {
-            oldest.probation.evicted.notify_one();
+            oldest.probation.eviction_signal.notify_one();
         }
     }
 }
@@ -211,11 +212,11 @@ impl OpenConnections {
             opened_at: Instant::now(),
             stage: watch::Sender::new(Stage::Waiting),
             has_passed: AtomicBool::new(false),
-            evicted: Notify::new(),
+            eviction_signal: Notify::new(),
             is_too_large: AtomicBool::new(false),
             has_tls: AtomicBool::new(false),
             is_idle: AtomicBool::new(false),
-            received: AtomicUsize::new(0),
+            received_bytes: AtomicUsize::new(0),
             socket: Mutex::new(socket),
         });
 
@@ -274,24 +275,24 @@ impl Probation {
 
     /// Replaces the caller's address with the address that a proxy has reported.
     pub fn set_address(&self, address: IpAddr) {
-        self.change(|waiting| waiting.address = Some(address));
+        self.change(|connection| connection.address = Some(address));
     }
 
     /// Counts `bytes` of this connection's memory towards the limit that all connections on
     /// probation share. Exceeding the limit evicts connections.
     pub fn charge_memory(&self, bytes: usize) {
-        self.change(|waiting| waiting.bytes += bytes);
+        self.change(|connection| connection.bytes += bytes);
     }
 
     /// Stops counting memory that [`Probation::charge_memory`] has counted.
     pub fn release_memory(&self, bytes: usize) {
-        self.change(|waiting| waiting.bytes = waiting.bytes.saturating_sub(bytes));
+        self.change(|connection| connection.bytes = connection.bytes.saturating_sub(bytes));
     }
 
     /// Returns the number of bytes that the caller has sent during the probation.
     #[must_use]
     pub fn received(&self) -> usize {
-        self.received.load(Ordering::Relaxed)
+        self.received_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the time since the connection was accepted.
@@ -318,7 +319,7 @@ impl Probation {
 
     /// Records received bytes. They count as memory, since an unfinished request may buffer them.
     pub(crate) fn record_received(&self, bytes: usize) {
-        self.received.fetch_add(bytes, Ordering::Relaxed);
+        self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.charge_memory(bytes);
     }
 
@@ -348,22 +349,23 @@ impl Probation {
     /// oldest connections that count towards it.
     fn change(&self, change: impl FnOnce(&mut PendingConnection)) {
         let mut counts = self.port.counts.lock();
-        let Some(mut waiting) = counts.remove(self.number) else { return };
-        change(&mut waiting);
-        counts.insert(waiting);
+        let Some(mut connection) = counts.remove(self.number) else { return };
+        change(&mut connection);
+        counts.insert(connection);
 
         while counts.bytes > self.port.bytes_max {
-            let oldest = counts.waiting.iter().find(|(_, waiting)| waiting.counted_bytes() > 0);
+            let oldest =
+                counts.pending.iter().find(|(_, connection)| connection.counted_bytes() > 0);
             let oldest = oldest.map(|(number, _)| *number).and_then(|id| counts.remove(id));
             let Some(PendingConnection { probation, .. }) = oldest else { return };
             probation.is_too_large.store(true, Ordering::Relaxed);
-            probation.evicted.notify_one();
+            probation.eviction_signal.notify_one();
         }
     }
 
     /// Closes the connection on timeout or eviction, unless it passes its probation first.
     async fn supervise(self: Arc<Self>) {
-        let timed_out = async {
+        let timeout_path = async {
             sleep_until(self.opened_at + IDENTIFY_TIMEOUT).await;
             while self.is_idle.load(Ordering::Relaxed) {
                 sleep(IDENTIFY_TIMEOUT).await;
@@ -372,21 +374,22 @@ impl Probation {
             sleep(DRAIN_TIMEOUT).await;
         };
 
-        let evicted = async {
-            self.evicted.notified().await;
+        let eviction_path = async {
+            self.eviction_signal.notified().await;
             sleep(IO_DELAY).await;
 
             let has_tls = self.has_tls.load(Ordering::Relaxed);
             // Only a connection that has sent something gets a grace period. Closing silent
             // connections at once keeps a flood of them from delaying other callers.
             if has_tls || self.received() > 0 {
-                let handshake = has_tls.then(|| self.port.handshakes.try_acquire().ok()).flatten();
-                let deadline =
-                    self.opened_at + handshake.as_ref().map_or(REQUEST_GRACE, |_| HANDSHAKE_GRACE);
+                let handshake_permit =
+                    has_tls.then(|| self.port.handshakes.try_acquire().ok()).flatten();
+                let deadline = self.opened_at
+                    + handshake_permit.as_ref().map_or(REQUEST_GRACE, |_| HANDSHAKE_GRACE);
 
                 // The shared memory limit no longer covers an evicted connection. So the grace
                 // period stops early if the connection uses too much memory.
-                while Instant::now() < deadline && self.is_small() {
+                while Instant::now() < deadline && self.uses_little_memory() {
                     sleep_until(deadline.min(Instant::now() + REQUEST_GRACE)).await;
                 }
 
@@ -399,13 +402,13 @@ impl Probation {
             biased;
             // The probation is already over: the connection has passed or was released.
             _ = self.fails() => return,
-            () = timed_out => {}
-            () = evicted => {}
+            () = timeout_path => {}
+            () = eviction_path => {}
         }
         self.advance(Stage::Closed);
     }
 
-    fn is_small(&self) -> bool {
+    fn uses_little_memory(&self) -> bool {
         !self.is_too_large.load(Ordering::Relaxed) && self.received() <= 16 * EXEMPT_BYTES
     }
 }
@@ -419,7 +422,7 @@ mod tests {
     }
 
     /// Returns whether each connection is closed, once all evictions have taken effect.
-    async fn closed(connections: &[&Arc<Probation>]) -> Vec<bool> {
+    async fn which_are_closed(connections: &[&Arc<Probation>]) -> Vec<bool> {
         sleep(2 * HANDSHAKE_GRACE).await;
         connections.iter().map(|probation| *probation.stage.borrow() == Stage::Closed).collect()
     }
@@ -457,16 +460,19 @@ mod tests {
 
         // The fifth connection exceeds the capacity, which evicts the oldest unidentified one.
         let [a, b, c, d] = [2, 3, 4, 5].map(|host| connect_from(&port, host));
-        assert_eq!(closed(&[&identified, &a, &b]).await, [false, true, false]);
+        assert_eq!(which_are_closed(&[&identified, &a, &b]).await, [false, true, false]);
 
         // A flood from host 4 evicts only connections of that host, so `b` survives.
         d.set_address([10, 0, 0, 4].into());
         let flood: Vec<_> = (0..100).map(|_| connect_from(&port, 4)).collect();
-        assert_eq!(closed(&[&b, &c, &flood[97], &flood[99]]).await, [false, true, true, false]);
+        assert_eq!(
+            which_are_closed(&[&b, &c, &flood[97], &flood[99]]).await,
+            [false, true, true, false]
+        );
 
         // Passing with a lower limit evicts `b`, because no address dominates any more.
         flood[99].pass(3);
-        assert_eq!(closed(&[&identified, &b, &flood[98]]).await, [false, true, false]);
+        assert_eq!(which_are_closed(&[&identified, &b, &flood[98]]).await, [false, true, false]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -501,9 +507,12 @@ mod tests {
         old.charge_memory(EXEMPT_BYTES + 1_000);
         old.release_memory(400);
         new.record_received(EXEMPT_BYTES + 400);
-        assert_eq!(closed(&[&old]).await, [false]);
+        assert_eq!(which_are_closed(&[&old]).await, [false]);
 
         new.record_received(1);
-        assert_eq!(closed(&[&small, &identified, &old, &new]).await, [false, false, true, false]);
+        assert_eq!(
+            which_are_closed(&[&small, &identified, &old, &new]).await,
+            [false, false, true, false]
+        );
     }
 }

@@ -21,12 +21,12 @@ const FIRST_LOG_DELAY_S: u64 = 5;
 const LOG_INTERVAL_S: u64 = 30;
 /// The maximum number of detached threads for one kind of work. It is more than one, because a new
 /// attempt may succeed while an older attempt hangs.
-const THREADS_MAX: usize = 4;
+const THREADS_PER_KIND_MAX: usize = 4;
 
 static WAITS: Mutex<Waits> = Mutex::new(Waits::new());
-static PRINT: OnceLock<fn(&str)> = OnceLock::new();
+static FALLBACK_PRINTER: OnceLock<fn(&str)> = OnceLock::new();
 /// For each kind of work that is currently running, the semaphore that limits its threads.
-static THREADS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
+static THREAD_PERMITS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
 
 /// A guard to hold during a blocking call. A "still waiting" warning is logged periodically until
 /// the guard is dropped.
@@ -43,14 +43,14 @@ struct Waits {
 impl Wait {
     /// Starts to track a wait. `description` names the awaited resource, and `advice` explains what
     /// an operator can do about it. Both are logged, so neither may contain a secret.
-    pub fn begin(what: String, advice: &'static str) -> Self {
+    pub fn begin(description: String, advice: &'static str) -> Self {
         let mut waits = WAITS.lock();
         if !waits.has_thread {
             // If the logging thread can't be spawned, the next call tries again.
             waits.has_thread =
                 Builder::new().name("jeton-waits".to_owned()).spawn(log_waits).is_ok();
         }
-        Self(waits.begin(what, advice))
+        Self(waits.begin(description, advice))
     }
 
     /// Starts to track a wait for access to the file at `path`.
@@ -72,9 +72,9 @@ impl Waits {
         Self { last_id: 0, active: BTreeMap::new(), has_thread: false }
     }
 
-    fn begin(&mut self, what: String, advice: &'static str) -> u64 {
+    fn begin(&mut self, description: String, advice: &'static str) -> u64 {
         self.last_id += 1;
-        self.active.insert(self.last_id, (what, advice, 0));
+        self.active.insert(self.last_id, (description, advice, 0));
         self.last_id
     }
 
@@ -83,10 +83,10 @@ impl Waits {
     fn tick(&mut self) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let mut lines = Vec::new();
-        for (what, advice, seconds) in self.active.values_mut() {
+        for (description, advice, seconds) in self.active.values_mut() {
             *seconds += 1;
-            if seen.insert(what.clone()) && *seconds % LOG_INTERVAL_S == FIRST_LOG_DELAY_S {
-                lines.push(format!("still waiting for {what} after {seconds} s: {advice}"));
+            if seen.insert(description.clone()) && *seconds % LOG_INTERVAL_S == FIRST_LOG_DELAY_S {
+                lines.push(format!("still waiting for {description} after {seconds} s: {advice}"));
             }
         }
         lines
@@ -97,7 +97,7 @@ impl Waits {
 /// installed, which is the case in most CLI commands.
 pub fn print_with(print: fn(&str)) {
     // Only the first call sets the function. Later calls are ignored.
-    let _ = PRINT.set(print);
+    let _ = FALLBACK_PRINTER.set(print);
 }
 
 /// Runs the logging thread, which logs the due warnings once a second, and exits when no wait is
@@ -116,7 +116,7 @@ fn log_waits() {
         drop(waits);
 
         for line in lines {
-            match PRINT.get().filter(|_| !tracing::dispatcher::has_been_set()) {
+            match FALLBACK_PRINTER.get().filter(|_| !tracing::dispatcher::has_been_set()) {
                 Some(print) => print(&line),
                 None => tracing::warn!("{line}"),
             }
@@ -152,10 +152,10 @@ async fn start(kind: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
 }
 
 fn thread_permits(kind: &str) -> Arc<Semaphore> {
-    let mut by_kind = THREADS.lock();
+    let mut by_kind = THREAD_PERMITS.lock();
     by_kind.get(kind).and_then(Weak::upgrade).unwrap_or_else(|| {
         by_kind.retain(|_, threads| threads.strong_count() > 0);
-        let threads = Arc::new(Semaphore::new(THREADS_MAX));
+        let threads = Arc::new(Semaphore::new(THREADS_PER_KIND_MAX));
         by_kind.insert(kind.to_owned(), Arc::downgrade(&threads));
         threads
     })
@@ -182,7 +182,7 @@ mod tests {
     #[tokio::test]
     async fn stuck_work_uses_bounded_threads_and_does_not_block_other_kinds() {
         let mut stuck = Vec::new();
-        for _ in 0..3 * THREADS_MAX {
+        for _ in 0..3 * THREADS_PER_KIND_MAX {
             let (release, released) = mpsc::channel::<()>();
             let timed_out =
                 timeout(Duration::ZERO, run_detached("stuck", move || released.recv())).await;
@@ -194,7 +194,7 @@ mod tests {
 
         // A send succeeds only if its work got a thread. Queued work was dropped at its timeout.
         let running = stuck.iter().filter(|release| release.send(()).is_ok()).count();
-        assert_eq!(running, THREADS_MAX);
+        assert_eq!(running, THREADS_PER_KIND_MAX);
         assert_eq!(run_detached("stuck", || 8).await.unwrap(), 8);
     }
 }

@@ -67,7 +67,7 @@ impl TestCa {
         if path.exists() { path } else { self.write("ca.pem", self.authority.certificate()) }
     }
 
-    fn node(&self, names: &[&str]) -> Files {
+    fn issue_node_files(&self, names: &[&str]) -> Files {
         self.files("node", Purpose::Node, names)
     }
 }
@@ -77,7 +77,7 @@ impl TestCa {
 #[tokio::test]
 async fn client_connects_to_http1_server_with_tls_1_2() {
     let ca = TestCa::new();
-    let files = ca.node(&["127.0.0.1"]);
+    let files = ca.issue_node_files(&["127.0.0.1"]);
 
     let certificate = CertificateDer::from_pem_file(&files.certificate).unwrap();
     let key = PrivateKeyDer::from_pem_file(&files.key).unwrap();
@@ -117,14 +117,17 @@ async fn client_connects_to_http1_server_with_tls_1_2() {
 
     assert_eq!(call(caller().http1()).await.unwrap(), "HTTP/1.1 200");
     assert!(call(caller()).await.is_err(), "the server doesn't support HTTP/2");
-    assert!(call(caller().http1().oldest(Oldest::V1_3)).await.is_err(), "the server doesn't support TLS 1.3");
+    assert!(
+        call(caller().http1().oldest(Oldest::V1_3)).await.is_err(),
+        "the server doesn't support TLS 1.3"
+    );
 }
 
 /// Shared Signals receivers that poll for events may support only TLS 1.2 (RFC 8936 §4.3).
 #[tokio::test]
 async fn port_accepts_tls_1_2_only_if_configured() {
     let ca = TestCa::new();
-    let files = ca.node(&["127.0.0.1"]);
+    let files = ca.issue_node_files(&["127.0.0.1"]);
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&files.authorities).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -167,22 +170,22 @@ async fn spawn_server(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<
     let task = tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await?;
-            let mut accepted = port.accept(stream);
+            let mut connection = port.accept(stream);
             let mut request = [0; 4];
             // Keep accepting: a client whose handshake fails may reconnect without TLS.
-            if accepted.read_exact(&mut request).await.is_err() && port.mode() != Mode::Require {
+            if connection.read_exact(&mut request).await.is_err() && port.mode() != Mode::Require {
                 continue;
             }
-            accepted.write_all(b"pong").await?;
-            accepted.flush().await?;
-            return Ok(accepted.handshake());
+            connection.write_all(b"pong").await?;
+            connection.flush().await?;
+            return Ok(connection.handshake());
         }
     });
     (format!("http://{address}").parse().unwrap(), task)
 }
 
-async fn ping(mut dial: Dialer, uri: &Uri) -> Result<(), String> {
-    let stream = dial.call(uri.clone()).await.map_err(|error| error.to_string())?;
+async fn ping(mut dialer: Dialer, uri: &Uri) -> Result<(), String> {
+    let stream = dialer.call(uri.clone()).await.map_err(|error| error.to_string())?;
     let mut stream = stream.into_inner();
     stream.write_all(b"ping").await.map_err(|error| error.to_string())?;
     let mut reply = [0; 4];
@@ -198,24 +201,25 @@ fn client(files: Files, name: Option<&str>) -> Dialer {
 #[tokio::test]
 async fn optional_client_certificate_identifies_the_caller() {
     let ca = TestCa::new();
-    let port = port(Mode::Require, Callers::Clients, ca.node(&["127.0.0.1", "node.example"]));
+    let port =
+        port(Mode::Require, Callers::Clients, ca.issue_node_files(&["127.0.0.1", "node.example"]));
     let identity = ca.files("web", Purpose::Client, &["web.example", "spiffe://example/web"]);
 
-    let (uri, served) = spawn_server(&port).await;
+    let (uri, server) = spawn_server(&port).await;
     ping(client(identity.clone(), None), &uri).await.unwrap();
-    let handshake = served.await.unwrap().unwrap();
+    let handshake = server.await.unwrap().unwrap();
     let names = &handshake.certificate().expect("the client presented a certificate").names;
     assert!(names.has("web.example") && names.has("spiffe://example/web"), "{names:?}");
 
     // A client without a certificate can connect, too.
     let anonymous = Files { authorities: identity.authorities.clone(), ..Files::default() };
-    let (uri, served) = spawn_server(&port).await;
+    let (uri, server) = spawn_server(&port).await;
     ping(client(anonymous.clone(), Some("node.example")), &uri).await.unwrap();
-    let handshake = served.await.unwrap().unwrap();
+    let handshake = server.await.unwrap().unwrap();
     assert!(handshake.is_encrypted() && handshake.certificate().is_none());
 
     // The client refuses a server whose certificate lacks the expected name.
-    let (uri, _served) = spawn_server(&port).await;
+    let (uri, _server) = spawn_server(&port).await;
     let error = ping(client(anonymous, Some("other.example")), &uri).await.unwrap_err();
     assert!(error.contains("other.example"), "{error}");
 }
@@ -225,7 +229,7 @@ async fn optional_client_certificate_identifies_the_caller() {
 #[tokio::test]
 async fn revoked_certificate_is_refused_immediately() {
     let ca = TestCa::persisted();
-    let files = ca.node(&["127.0.0.1"]);
+    let files = ca.issue_node_files(&["127.0.0.1"]);
     let port = port(Mode::Require, Callers::Clients, files.clone());
     let stolen = ca.files("web", Purpose::Client, &["web.example"]);
 
@@ -252,18 +256,18 @@ async fn revoked_certificate_is_refused_immediately() {
     let write_error = accepted.write_all(b"data").await.unwrap_err();
     assert!(write_error.to_string().contains("was revoked"), "{write_error}");
 
-    let (uri, served) = spawn_server(&port).await;
+    let (uri, server) = spawn_server(&port).await;
     let error = ping(client(stolen.clone(), None), &uri).await.unwrap_err();
     assert!(error.contains("the caller's certificate, which was revoked"), "{error}");
-    assert!(served.await.unwrap().is_err());
+    assert!(server.await.unwrap().is_err());
 
     // A renewed certificate is accepted. A node's revoked certificate is refused by its clients.
     let renewed = ca.files("web", Purpose::Client, &["web.example"]);
-    let (uri, _served) = spawn_server(&port).await;
+    let (uri, _server) = spawn_server(&port).await;
     ping(client(renewed.clone(), None), &uri).await.unwrap();
 
     jeton_pki::revoke(ca.dir.path(), &[files.certificate]).unwrap();
-    let (uri, _served) = spawn_server(&port).await;
+    let (uri, _server) = spawn_server(&port).await;
     let error = ping(client(renewed, None), &uri).await.unwrap_err();
     assert!(error.contains("was revoked"), "{error}");
 }
@@ -271,7 +275,7 @@ async fn revoked_certificate_is_refused_immediately() {
 #[tokio::test]
 async fn callers_without_tls_are_served_or_refused_with_a_reason() {
     let ca = TestCa::new();
-    let files = ca.node(&["127.0.0.1"]);
+    let files = ca.issue_node_files(&["127.0.0.1"]);
     for mode in [Mode::Prefer, Mode::Require] {
         let port = port(mode, Callers::Clients, files.clone());
         for (call, expected) in [
@@ -280,7 +284,7 @@ async fn callers_without_tls_are_served_or_refused_with_a_reason() {
             ("GET", "400 Bad"),
             ("*1\r\n", "-ERR"),
         ] {
-            let (uri, served) = spawn_server(&port).await;
+            let (uri, server) = spawn_server(&port).await;
             let mut stream = TcpStream::connect(uri.authority().unwrap().as_str()).await.unwrap();
             stream.write_all(call.as_bytes()).await.unwrap();
             stream.shutdown().await.unwrap();
@@ -290,11 +294,11 @@ async fn callers_without_tls_are_served_or_refused_with_a_reason() {
                 stream.read_to_end(&mut response).await.unwrap();
                 let response = String::from_utf8_lossy(&response);
                 assert!(call == "ping" || response.contains(expected), "{response}");
-                assert!(served.await.unwrap().is_err());
+                assert!(server.await.unwrap().is_err());
             } else if call == "ping" {
                 stream.read_to_end(&mut response).await.unwrap();
                 assert_eq!(response, b"pong");
-                assert!(!served.await.unwrap().unwrap().is_encrypted());
+                assert!(!server.await.unwrap().unwrap().is_encrypted());
             }
         }
     }
@@ -303,14 +307,14 @@ async fn callers_without_tls_are_served_or_refused_with_a_reason() {
 #[tokio::test]
 async fn reload_applies_new_certificate_only_with_its_matching_key() {
     let ca = TestCa::new();
-    let files = ca.node(&["127.0.0.1"]);
+    let files = ca.issue_node_files(&["127.0.0.1"]);
     let port = port(Mode::Require, Callers::Clients, files.clone());
     let first = port.certificate();
     assert!(!port.reload().unwrap(), "nothing has changed");
 
     // Issue a new certificate, but put the old key back.
     let key = std::fs::read_to_string(&files.key).unwrap();
-    ca.node(&["127.0.0.1", "renewed.example"]);
+    ca.issue_node_files(&["127.0.0.1", "renewed.example"]);
     let new_key = std::fs::read_to_string(&files.key).unwrap();
     ca.write("node-key.pem", &key);
     let error = port.reload().unwrap_err().to_string();
@@ -321,24 +325,24 @@ async fn reload_applies_new_certificate_only_with_its_matching_key() {
     assert!(port.reload().unwrap());
     assert!(port.certificate().names.has("renewed.example"));
 
-    let (uri, served) = spawn_server(&port).await;
+    let (uri, server) = spawn_server(&port).await;
     let caller = client(
         Files { authorities: files.authorities.clone(), ..Files::default() },
         Some("renewed.example"),
     );
     ping(caller, &uri).await.unwrap();
-    served.await.unwrap().unwrap();
+    server.await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn peer_port_refuses_a_client_certificate() {
     let ca = TestCa::new();
-    let port = port(Mode::Require, Callers::Members, ca.node(&["127.0.0.1"]));
+    let port = port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
     for (purpose, accepted) in [(Purpose::Client, false), (Purpose::Node, true)] {
         let identity = ca.files("own", purpose, &["own.example"]);
-        let (uri, served) = spawn_server(&port).await;
+        let (uri, server) = spawn_server(&port).await;
         assert_eq!(ping(client(identity, None), &uri).await.is_ok(), accepted, "{purpose:?}");
-        assert_eq!(served.await.unwrap().is_ok(), accepted, "{purpose:?}");
+        assert_eq!(server.await.unwrap().is_ok(), accepted, "{purpose:?}");
     }
 }
 
@@ -346,18 +350,19 @@ async fn peer_port_refuses_a_client_certificate() {
 async fn unknown_ca_is_refused_by_client_and_server() {
     let ca = TestCa::new();
     let other_ca = TestCa::new();
-    let port = port(Mode::Require, Callers::Members, ca.node(&["127.0.0.1"]));
+    let port = port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
     let foreign = other_ca.files("web", Purpose::Client, &["web.example"]);
 
-    let (uri, _served) = spawn_server(&port).await;
+    let (uri, _server) = spawn_server(&port).await;
     let error = ping(client(foreign.clone(), None), &uri).await.unwrap_err();
     assert!(error.contains("an authority that is not trusted here"), "{error}");
 
     // Once the client trusts the server's CA, the server still refuses the client's certificate.
-    let trusting = Files { authorities: ca.node(&["127.0.0.1"]).authorities, ..foreign };
-    let (uri, served) = spawn_server(&port).await;
+    let trusting =
+        Files { authorities: ca.issue_node_files(&["127.0.0.1"]).authorities, ..foreign };
+    let (uri, server) = spawn_server(&port).await;
     assert!(ping(client(trusting, None), &uri).await.is_err());
-    assert!(served.await.unwrap().is_err());
+    assert!(server.await.unwrap().is_err());
 }
 
 struct NameVerifier(&'static str);
@@ -371,16 +376,16 @@ impl PeerVerifier for NameVerifier {
 #[tokio::test]
 async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode() {
     let ca = TestCa::new();
-    let files = ca.node(&["node1.example"]);
+    let files = ca.issue_node_files(&["node1.example"]);
     let required = port(Mode::Require, Callers::Members, files.clone());
     let dial =
         |port: &Arc<Port>, name| Dialer::members(Arc::clone(port), Arc::new(NameVerifier(name)));
 
-    let (uri, served) = spawn_server(&required).await;
+    let (uri, server) = spawn_server(&required).await;
     ping(dial(&required, "node1.example"), &uri).await.unwrap();
-    assert!(served.await.unwrap().unwrap().certificate().is_some());
+    assert!(server.await.unwrap().unwrap().certificate().is_some());
 
-    let (uri, _served) = spawn_server(&required).await;
+    let (uri, _server) = spawn_server(&required).await;
     let error = ping(dial(&required, "node2.example"), &uri).await.unwrap_err();
     assert!(error.contains("not node2.example"), "{error}");
 
@@ -389,7 +394,7 @@ async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode()
     for (local_port, allows_plaintext) in [(&preferred, true), (&required, false)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
-        let older = tokio::spawn(async move {
+        let plaintext_server = tokio::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = [0; 4];
@@ -402,25 +407,25 @@ async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode()
 
         let result = ping(dial(local_port, "node1.example"), &uri).await;
         assert_eq!(result.is_ok(), allows_plaintext, "{result:?}");
-        older.abort();
+        plaintext_server.abort();
     }
 }
 
 #[tokio::test]
 async fn a_connection_to_a_member_ends_when_its_certificate_is_revoked() {
     let ca = TestCa::persisted();
-    let local_port = port(Mode::Require, Callers::Members, ca.node(&["127.0.0.1"]));
+    let local_port = port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
     let stolen = ca.files("stolen", Purpose::Node, &["127.0.0.1"]);
     let other = port(Mode::Require, Callers::Members, stolen.clone());
 
-    let (uri, _served) = spawn_server(&other).await;
+    let (uri, _server) = spawn_server(&other).await;
     let mut dial = Dialer::members(Arc::clone(&local_port), Arc::new(NameVerifier("127.0.0.1")));
-    let mut open = dial.call(uri).await.unwrap().into_inner();
-    open.write_all(b"pi").await.unwrap();
+    let mut connection = dial.call(uri).await.unwrap().into_inner();
+    connection.write_all(b"pi").await.unwrap();
 
     jeton_pki::revoke(ca.dir.path(), &[stolen.certificate]).unwrap();
     local_port.reload().unwrap();
-    let write_error = open.write_all(b"ng").await.unwrap_err();
+    let write_error = connection.write_all(b"ng").await.unwrap_err();
     assert!(write_error.to_string().contains("was revoked"), "{write_error}");
 }
 
@@ -449,7 +454,7 @@ fn open_result(ca: &TestCa, certificate: &[u8], key: &[u8]) -> String {
 #[test]
 fn common_certificate_file_variants_load_or_report_the_cause() {
     let ca = TestCa::new();
-    let files = ca.node(&["127.0.0.1"]);
+    let files = ca.issue_node_files(&["127.0.0.1"]);
     let read = |path: &Path| std::fs::read_to_string(path).unwrap();
     let certificate = read(&files.certificate);
     let key = read(&files.key);
@@ -465,14 +470,14 @@ fn common_certificate_file_variants_load_or_report_the_cause() {
         .chain(certificate.encode_utf16())
         .flat_map(u16::to_le_bytes)
         .collect();
-    let under_passphrase = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+    let encrypted_key = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
     let c = certificate.as_bytes();
     let k = key.as_bytes();
 
     for (certificate, key, expected) in [
         (k, c, "contains a private key and no certificate: are the two files mixed up?"),
         (c, c, "contains a certificate and no private key"),
-        (c, under_passphrase.as_bytes(), "has a passphrase"),
+        (c, encrypted_key.as_bytes(), "has a passphrase"),
         (&utf16, k, "is UTF-16 text"),
         (b"\x30\x82\x01\x02", k, "binary form (DER)"),
         (b"\n", k, "is empty"),

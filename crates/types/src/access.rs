@@ -193,35 +193,35 @@ pub fn check_claims<F: RevocationFacts>(
     claims: &Claims<'_>,
 ) -> Result<Access, F::Error> {
     if let (Some(jti), Some(client)) = (claims.jti, claims.client)
-        && let Some(mark) = facts.denial(jti, client)?
+        && let Some(revocation) = facts.denial(jti, client)?
     {
-        return Ok(mark.into_denial(Basis::Jti));
+        return Ok(revocation.into_denial(Basis::Jti));
     }
 
-    if let Some(mark) = facts.suspension(claims.subject, claims.client)? {
-        return Ok(mark.into_denial(Basis::Suspension));
+    if let Some(revocation) = facts.suspension(claims.subject, claims.client)? {
+        return Ok(revocation.into_denial(Basis::Suspension));
     }
 
     if let Some(session) = claims.session
-        && let Some(mark) = facts.session(session)?
+        && let Some(revocation) = facts.session(session)?
     {
-        return Ok(mark.into_denial(Basis::Session));
+        return Ok(revocation.into_denial(Basis::Session));
     }
 
     if let Some(family) = claims.family
-        && let Some(mark) = facts.family(family)?
+        && let Some(revocation) = facts.family(family)?
     {
-        return Ok(mark.into_denial(Basis::Family));
+        return Ok(revocation.into_denial(Basis::Family));
     }
 
     if let Some(position) = claims.position
-        && let Some(mark) = first_cutoff(facts, claims, |cutoff| position < cutoff.position)?
+        && let Some(revocation) = first_cutoff(facts, claims, |cutoff| position < cutoff.position)?
     {
-        return Ok(mark.into_denial(Basis::Position));
+        return Ok(revocation.into_denial(Basis::Position));
     }
 
     match facts.lineage(claims)? {
-        Lineage::Revoked(basis, mark) => return Ok(mark.into_denial(basis)),
+        Lineage::Revoked(basis, revocation) => return Ok(revocation.into_denial(basis)),
         // The stored roots are authoritative, so the approximate check by `iat` is unnecessary.
         Lineage::Active => return Ok(Access::Active),
         Lineage::Unknown => {}
@@ -234,9 +234,9 @@ pub fn check_claims<F: RevocationFacts>(
 
     // A token without `iat` may be older than any cutoff.
     let issued_at = claims.issued_at.unwrap_or(UnixMs(0));
-    let older = |cutoff: &Mark| issued_at <= cutoff.at.plus(limits::ACCESS_SKEW);
-    let first = first_cutoff(facts, claims, older)?;
-    Ok(first.map_or(Access::Active, |mark| mark.into_denial(Basis::IssuedAt)))
+    let token_predates = |cutoff: &Mark| issued_at <= cutoff.at.plus(limits::ACCESS_SKEW);
+    let first = first_cutoff(facts, claims, token_predates)?;
+    Ok(first.map_or(Access::Active, |revocation| revocation.into_denial(Basis::IssuedAt)))
 }
 
 /// Returns the earliest cutoff that matches the claims, and for which `applies` is true. A
@@ -255,9 +255,9 @@ fn first_cutoff<F: RevocationFacts>(
     // Look up each combination of subject, client, device and session for which cutoffs exist.
     for mask in (0..MASK_COUNT).filter(|mask| masks & (1 << mask) != 0) {
         let Some(names) = masked(claims.names(), mask) else { continue };
-        let Some(mark) = facts.cutoff(mask, names, claims)? else { continue };
-        if applies(&mark) && first.is_none_or(|first| mark.position < first.position) {
-            first = Some(mark);
+        let Some(revocation) = facts.cutoff(mask, names, claims)? else { continue };
+        if applies(&revocation) && first.is_none_or(|first| revocation.position < first.position) {
+            first = Some(revocation);
         }
     }
 

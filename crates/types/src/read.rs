@@ -102,10 +102,10 @@ impl FamilyQuery {
     /// verifies.
     #[must_use]
     pub fn digest(&self, tenant: &TenantId) -> u128 {
-        const FORM: u8 = 1;
+        const ENCODING_VERSION: u8 = 1;
         let Self { subject, client, device, session, attributes, include_dead, grant } = self;
 
-        let mut bytes = vec![FORM];
+        let mut bytes = vec![ENCODING_VERSION];
         push_text(&mut bytes, tenant.as_str());
         for name in
             cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref())

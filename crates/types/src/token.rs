@@ -39,8 +39,8 @@ pub const OPAQUE_BYTES_MAX: usize = 4_096;
 /// of its text. `None` if the text is too short or too long for a token.
 #[must_use]
 pub fn opaque_digest(text: &str) -> Option<SecretDigest> {
-    let fits = (OPAQUE_BYTES_MIN..=OPAQUE_BYTES_MAX).contains(&text.len());
-    fits.then(|| SecretDigest(first_bytes(&Sha256::digest(text.as_bytes()))))
+    let has_valid_length = (OPAQUE_BYTES_MIN..=OPAQUE_BYTES_MAX).contains(&text.len());
+    has_valid_length.then(|| SecretDigest(first_bytes(&Sha256::digest(text.as_bytes()))))
 }
 
 /// Why a text is not a native token. Never contains any part of the text.

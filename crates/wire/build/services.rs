@@ -85,7 +85,7 @@ fn write_client(service: &Service, full_name: &str, out: &mut String) -> std::fm
     // Add one client method for each gRPC method.
     for method in &service.methods {
         let Method { name, proto_name, input_type, output_type, .. } = method;
-        let (request, into) = if method.client_streaming {
+        let (request_bound, conversion) = if method.client_streaming {
             ("IntoStreamingRequest<Message = ", "into_streaming_request")
         } else {
             ("IntoRequest<", "into_request")
@@ -102,9 +102,9 @@ fn write_client(service: &Service, full_name: &str, out: &mut String) -> std::fm
             "
                 pub fn {name}(
                     &mut self,
-                    request: impl {request}super::{input_type}>,
+                    request: impl {request_bound}super::{input_type}>,
                 ) -> ResponseFuture<{response_type}> {{
-                    self.0.{call_kind}(\"/{full_name}/{proto_name}\", request.{into}())
+                    self.0.{call_kind}(\"/{full_name}/{proto_name}\", request.{conversion}())
                 }}"
         )?;
     }

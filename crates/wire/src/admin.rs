@@ -9,7 +9,7 @@ use jeton_types::ids::{DurationMs, Kid, Position, RecordKind, RequestId, UnixMs}
 use jeton_types::reply::{ActiveLogins, TenantView};
 
 use crate::check::{self, Violation};
-use crate::field::read;
+use crate::field::decode_field;
 use crate::pb::admin_v1 as pb;
 
 /// Decodes `CreateTenant`. `key` is 32 random bytes from the node that received the request.
@@ -97,7 +97,7 @@ pub fn record_kind_to_pb(
 pub fn record_kind_from_pb(
     pb: &pb::RecordKind,
 ) -> Result<(RecordKind, RecordKindSettings), Violation> {
-    let kind = read("kind.kind", pb.kind.clone())?;
+    let kind = decode_field("kind.kind", pb.kind.clone())?;
     let attempts = pb.attempts.as_ref().map(|limits| AttemptLimits {
         misses_per_guesser: limits.misses_per_guesser,
         misses_per_tenant: limits.misses_per_tenant,
@@ -193,11 +193,12 @@ fn logins_to_pb(logins: &ActiveLogins) -> pb::ActiveLogins {
 }
 
 fn logins_from_pb(pb: &pb::ActiveLogins) -> Result<ActiveLogins, Violation> {
-    let client = |entry: &pb::ClientLogins| Ok((check::client(&entry.client)?, entry.families));
+    let decode_client_count =
+        |entry: &pb::ClientLogins| Ok((check::client(&entry.client)?, entry.families));
     Ok(ActiveLogins {
         families: pb.families,
         sessions: pb.sessions,
-        clients: pb.clients.iter().map(client).collect::<Result<_, Violation>>()?,
+        clients: pb.clients.iter().map(decode_client_count).collect::<Result<_, Violation>>()?,
         position: Position(pb.position),
         at: UnixMs(pb.at_unix_ms),
     })
@@ -208,16 +209,23 @@ fn logins_from_pb(pb: &pb::ActiveLogins) -> Result<ActiveLogins, Violation> {
 /// # Errors
 /// [`Violation`] if the message violates the protocol.
 pub fn tenant_from_pb(tenant: &pb::Tenant) -> Result<TenantView, Violation> {
-    let kid = |kid: u32| {
-        u16::try_from(kid).map(Kid).map_err(|_| Violation::new("tenant.kid", "is above 65535"))
+    let decode_kid = |decode_kid: u32| {
+        u16::try_from(decode_kid)
+            .map(Kid)
+            .map_err(|_| Violation::new("tenant.kid", "is above 65535"))
     };
     let pb_settings = check::required("tenant.settings", tenant.settings.as_ref())?;
     Ok(TenantView {
-        tenant: read("tenant.tenant", tenant.tenant.clone())?,
+        tenant: decode_field("tenant.tenant", tenant.tenant.clone())?,
         settings: settings_from_pb(pb_settings)?,
         version: tenant.version,
-        kid: kid(tenant.kid)?,
-        compromised: tenant.compromised_kids.iter().copied().map(kid).collect::<Result<_, _>>()?,
+        kid: decode_kid(tenant.kid)?,
+        compromised: tenant
+            .compromised_kids
+            .iter()
+            .copied()
+            .map(decode_kid)
+            .collect::<Result<_, _>>()?,
         created_at: UnixMs(tenant.created_at_unix_ms),
         logins: tenant.logins.as_ref().map(logins_from_pb).transpose()?,
     })

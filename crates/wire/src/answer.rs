@@ -6,7 +6,7 @@ use jeton_types::ids::{FamilyId, Generation, Kid, Mac, Position, UnixMs};
 use jeton_types::reply::Refusal;
 
 use crate::check::{self, Violation};
-use crate::field::{choice, read, unknown_enum_value};
+use crate::field::{choice, decode_field, unknown_enum_value};
 use crate::pb::v1;
 use crate::refusal;
 
@@ -104,7 +104,7 @@ pub fn decode_issued(field: &str, token: &v1::IssuedToken) -> Result<IssuedToken
     let key = match kid {
         0 => None,
         kid => {
-            let mac = read(&format!("{field}.mac"), token.mac.clone())?;
+            let mac = decode_field(&format!("{field}.mac"), token.mac.clone())?;
             Some(MacKey { kid: Kid(kid), mac })
         }
     };
@@ -128,12 +128,12 @@ choice!(
 pub(crate) fn decode_write_outcome<T>(
     position: u64,
     refusal: Option<v1::Refusal>,
-    done: T,
+    success_value: T,
 ) -> Result<WriteOutcome<T>, Violation> {
     let outcome = match refusal {
         // Require a position, so that an empty message is not mistaken for a success.
         None if position == 0 => return Err(Violation::new("position", "is missing")),
-        None => Ok(done),
+        None => Ok(success_value),
         Some(pb) => Err(refusal::decode(pb)?),
     };
     WriteOutcome::new(position, outcome)

@@ -15,7 +15,9 @@ pub fn describe_revocation(revoked_by: &RevokedBy, scope: Option<RevocationScope
         None | Some((0, 0)) => cause.to_owned(),
         Some((1, 0)) => format!("{cause}, except for one session"),
         Some((0, 1)) => format!("{cause}, except for one login"),
-        Some((a, b)) => format!("{cause}, except for {} logins or sessions", a + b),
+        Some((sessions, families)) => {
+            format!("{cause}, except for {} logins or sessions", sessions + families)
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use jeton_types::limits;
 use jeton_types::token::{NativeToken, opaque_digest};
 
 use crate::check::{self, Violation};
-use crate::field::read;
+use crate::field::decode_field;
 use crate::pb::v1;
 use crate::query::Query;
 
@@ -51,7 +51,7 @@ impl Write {
     /// Returns the tokens that the command presents, each with its MAC if it is native. For a
     /// transaction, opaque tokens are omitted, because they may not exist until an earlier
     /// operation of the transaction creates them.
-    pub fn presented(&self) -> impl Iterator<Item = (&Presented, Option<&Mac>)> {
+    pub fn presented_tokens(&self) -> impl Iterator<Item = (&Presented, Option<&Mac>)> {
         let (token, parts) = match &self.command.operation {
             Operation::Rotate(rotate) => (Some(&rotate.token), None),
             Operation::Touch(touch) => (Some(&touch.token), None),
@@ -102,7 +102,7 @@ pub enum Consistency {
 
 pub(crate) fn name(name: Option<v1::RequestName>) -> Result<RequestName, Violation> {
     let name = check::required("request", name)?;
-    Ok(RequestName { id: read("request.id", name.id)?, age: DurationMs(name.age_ms) })
+    Ok(RequestName { id: decode_field("request.id", name.id)?, age: DurationMs(name.age_ms) })
 }
 
 /// Decodes a token that was sent as text, as an opaque digest, or as the fields of a native token.
@@ -124,7 +124,7 @@ pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option
             let problem = "is set together with fields of a native token: send only one kind";
             return Err(Violation::new("token.opaque_digest", problem));
         }
-        let digest = read("token.opaque_digest", token.opaque_digest)?;
+        let digest = decode_field("token.opaque_digest", token.opaque_digest)?;
         return Ok((Presented::Opaque(digest), None));
     }
 
@@ -133,11 +133,11 @@ pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option
     })?;
     let presented = PresentedToken {
         kid: Kid(kid),
-        family: read("token.family_id", token.family_id)?,
+        family: decode_field("token.family_id", token.family_id)?,
         generation: Generation(token.generation),
-        digest: read("token.secret_digest", token.secret_digest)?,
+        digest: decode_field("token.secret_digest", token.secret_digest)?,
     };
-    Ok((presented.into(), Some(read("token.mac", token.mac)?)))
+    Ok((presented.into(), Some(decode_field("token.mac", token.mac)?)))
 }
 
 /// Decodes a token that was sent as text. Malformed text is treated as an unknown opaque token. The

@@ -44,7 +44,7 @@ pub(crate) fn prefix_path(field: &str, violation: Violation) -> Violation {
 }
 
 /// Decodes a protobuf value. `field` is its name, which is added to the path of any violation.
-pub(crate) fn read<P, T: Wire<P>>(field: &str, pb: P) -> Result<T, Violation> {
+pub(crate) fn decode_field<P, T: Wire<P>>(field: &str, pb: P) -> Result<T, Violation> {
     T::from_wire(pb).map_err(|violation| prefix_path(field, violation))
 }
 
@@ -53,11 +53,11 @@ fn invalid(problem: impl ToString) -> Violation {
 }
 
 /// Decodes each value of a list, in order.
-pub(crate) fn read_list<P, T: Wire<P>>(values: Vec<P>) -> Result<Vec<T>, Violation> {
-    let read = |(index, item)| {
+pub(crate) fn decode_list<P, T: Wire<P>>(values: Vec<P>) -> Result<Vec<T>, Violation> {
+    let decode_item = |(index, item)| {
         T::from_wire(item).map_err(|violation| prefix_path(&format!("[{index}]"), violation))
     };
-    values.into_iter().enumerate().map(read).collect()
+    values.into_iter().enumerate().map(decode_item).collect()
 }
 
 /// Converts an `Option` to an optional protobuf field.
@@ -259,7 +259,7 @@ impl Wire<v1::Attributes> for check::Attributes {
     }
 
     fn from_wire(pb: v1::Attributes) -> Result<Self, Violation> {
-        read("values", pb.values)
+        decode_field("values", pb.values)
     }
 }
 
@@ -287,7 +287,10 @@ impl Wire<Option<v1::Origin>> for Origin {
 
     fn from_wire(pb: Option<v1::Origin>) -> Result<Self, Violation> {
         let Some(origin) = pb else { return Ok(Self::default()) };
-        Ok(Self { device: read("device", origin.device)?, ip: read("ip", origin.ip)? })
+        Ok(Self {
+            device: decode_field("device", origin.device)?,
+            ip: decode_field("ip", origin.ip)?,
+        })
     }
 }
 
@@ -313,7 +316,7 @@ macro_rules! impl_lists {
 
             fn from_wire(pb: Vec<$pb>) -> Result<Self, Violation> {
                 #[allow(unused_mut, reason = "only some lists are sorted")]
-                let mut all: Self = read_list(pb)?;
+                let mut all: Self = decode_list(pb)?;
                 $(all.sort_by_key($key);)?
                 Ok(all)
             }
@@ -334,7 +337,7 @@ impl Wire<v1::Precondition> for Precondition {
     fn from_wire(pb: v1::Precondition) -> Result<Self, Violation> {
         let name = check::text_opt("name", &pb.name)?;
         let name = name.ok_or_else(|| invalid("has no name: give it one"))?;
-        Ok(Self { name, digest: read("digest", pb.digest)? })
+        Ok(Self { name, digest: decode_field("digest", pb.digest)? })
     }
 }
 

@@ -6,7 +6,7 @@ use jeton_types::identity::{ApiKey, Grant, Identity, KeptIdentity, KeyHash, Role
 use jeton_types::ids::{IdentityName, UnixMs};
 
 use crate::check::Violation;
-use crate::field::{Wire as _, choice, read};
+use crate::field::{Wire as _, choice, decode_field};
 use crate::pb::admin_v1 as pb;
 
 /// A caller identity, as decoded from an admin request.
@@ -64,7 +64,7 @@ pub fn from_pb(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Vio
             .iter()
             .map(|name| normalize_certificate_name(name))
             .collect(),
-        keys: keys("identity.keys", &identity.keys)?,
+        keys: decode_keys("identity.keys", &identity.keys)?,
         grants: grants(&identity.grants)?,
         version: identity.version,
     })
@@ -74,8 +74,11 @@ pub fn from_pb(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Vio
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>, Violation> {
-    let keys = keys.iter().enumerate().map(|(index, key)| {
+pub fn decode_keys(
+    field: &str,
+    decode_keys: &[pb::ApiKey],
+) -> Result<Vec<RequestedKey>, Violation> {
+    let keys = decode_keys.iter().enumerate().map(|(index, key)| {
         let invalid = |problem: &str| Violation::new(&format!("{field}[{index}]"), problem);
         let ends_at = key.ends_at_unix_ms.map(UnixMs);
         // A new key has a hash and the number 0. An existing key has only its number.
@@ -116,8 +119,8 @@ choice!(
 pub fn grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Violation> {
     let grant = |(index, grant): (usize, &pb::Grant)| {
         let field = |name: &str| format!("identity.grants[{index}].{name}");
-        let role = read(&field("role"), grant.role)?;
-        Ok(Grant { role, tenant: read(&field("tenant"), grant.tenant.clone())? })
+        let role = decode_field(&field("role"), grant.role)?;
+        Ok(Grant { role, tenant: decode_field(&field("tenant"), grant.tenant.clone())? })
     };
     let mut grants: Vec<Grant> =
         grants.iter().enumerate().map(grant).collect::<Result<_, Violation>>()?;
@@ -129,11 +132,11 @@ pub fn grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Violation> {
 /// Encodes roles and their tenants.
 #[must_use]
 pub fn grants_to_pb(grants: &[Grant]) -> Vec<pb::Grant> {
-    let grant = |Grant { role, tenant }: &Grant| pb::Grant {
+    let encode_grant = |Grant { role, tenant }: &Grant| pb::Grant {
         role: role.to_wire(),
         tenant: tenant.to_wire(),
     };
-    grants.iter().map(grant).collect()
+    grants.iter().map(encode_grant).collect()
 }
 
 /// Encodes keys, without their hashes.

@@ -3,7 +3,7 @@
 use jeton_types::reply::{LoginEvent, LoginEventKind};
 
 use crate::check::Violation;
-use crate::field::{Wire, message, read};
+use crate::field::{Wire, decode_field, message};
 use crate::pb::v1::{self, login_event::Kind};
 
 message!(
@@ -36,8 +36,8 @@ impl Wire<Option<Kind>> for LoginEventKind {
                 Self::SignedIn(Wire::from_wire(expires_at)?)
             }
             Some(Kind::RefreshedAfterMs(idle_time)) => Self::Refreshed(Wire::from_wire(idle_time)?),
-            Some(Kind::Reused(reuse)) => Self::Reused(read("reused", reuse)?),
-            Some(Kind::Revoked(by)) => Self::Revoked(read("revoked", by)?),
+            Some(Kind::Reused(reuse)) => Self::Reused(decode_field("reused", reuse)?),
+            Some(Kind::Revoked(by)) => Self::Revoked(decode_field("revoked", by)?),
             None => return Err(Violation::new("", "is unknown to this client")),
         })
     }

@@ -6,7 +6,7 @@ use jeton_types::ids::{ClientId, TenantId};
 use jeton_types::oauth_client::{KeptOauthClient, OauthClient, OauthKind, Reach};
 
 use crate::check::{self, Violation};
-use crate::field::{Wire as _, choice, read};
+use crate::field::{Wire as _, choice, decode_field};
 use crate::identity::{self, RequestedKey};
 use crate::pb::admin_v1 as pb;
 
@@ -51,12 +51,15 @@ pub fn from_pb(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Viol
         id,
         client: OauthClient {
             kind,
-            revoke: read("client.revoke", client.revoke)?,
-            introspect: read("client.introspect", client.introspect)?,
-            access_token_kind: read("client.access_token_kind", client.access_token_kind.clone())?,
+            revoke: decode_field("client.revoke", client.revoke)?,
+            introspect: decode_field("client.introspect", client.introspect)?,
+            access_token_kind: decode_field(
+                "client.access_token_kind",
+                client.access_token_kind.clone(),
+            )?,
             secrets: Vec::new(),
         },
-        secrets: identity::keys("client.secrets", &client.secrets)?,
+        secrets: identity::decode_keys("client.secrets", &client.secrets)?,
         version: client.version,
     })
 }
@@ -66,8 +69,8 @@ pub fn from_pb(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Viol
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
 pub fn decode_ids(tenant: &str, id: &str, prefix: &str) -> Result<(TenantId, ClientId), Violation> {
-    let tenant = read(&format!("{prefix}tenant"), tenant.to_owned())?;
-    Ok((tenant, read(&format!("{prefix}id"), id.to_owned())?))
+    let tenant = decode_field(&format!("{prefix}tenant"), tenant.to_owned())?;
+    Ok((tenant, decode_field(&format!("{prefix}id"), id.to_owned())?))
 }
 
 /// Encodes the type of a client, and its audience if it has one.

@@ -452,6 +452,6 @@ fn response_with<R: Default>(wrap: fn(R) -> Response, fill: impl FnOnce(&mut R))
 
 /// Builds a read mark: the position that a read reflects, and its maximum staleness.
 #[must_use]
-pub fn mark(position: Position, age: Option<DurationMs>) -> v1::ReadMark {
+pub fn read_mark(position: Position, age: Option<DurationMs>) -> v1::ReadMark {
     v1::ReadMark { position: position.0, age_ms: age.map(|age| age.0) }
 }

@@ -30,11 +30,11 @@ include!(concat!(env!("OUT_DIR"), "/parts.rs"));
 /// Returns whether an encoded request stays within [`PARTS_MAX`] list and map entries. Also returns
 /// `true` for a malformed request, so that the decoder reports the actual error.
 pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool {
-    let name = || package.bytes().chain([b'.']).chain(name.bytes());
-    let found = MESSAGES.binary_search_by(|(known, _)| known.bytes().cmp(name()));
+    let full_name = || package.bytes().chain([b'.']).chain(name.bytes());
+    let search_result = MESSAGES.binary_search_by(|(known, _)| known.bytes().cmp(full_name()));
 
     let mut remaining = Some(PARTS_MAX);
-    if let Ok(index) = found {
+    if let Ok(index) = search_result {
         count_parts(index, request, DEPTH_MAX, &mut remaining);
     }
     remaining.is_some()
@@ -44,12 +44,12 @@ pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool
 /// `remaining`. Returns `None` if the message is malformed or exceeds the limit. Only exceeding the
 /// limit sets `remaining` to `None`.
 fn count_parts(
-    message: usize,
+    message_index: usize,
     mut bytes: &[u8],
     depth: usize,
     remaining: &mut Option<usize>,
 ) -> Option<()> {
-    let fields = MESSAGES[message].1;
+    let fields = MESSAGES[message_index].1;
     while bytes.has_remaining() {
         let (number, wire_type) = decode_key(&mut bytes).ok()?;
         let field = fields.iter().find(|field| field.number == number);

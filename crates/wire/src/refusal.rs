@@ -21,7 +21,9 @@ use tonic::Code;
 
 use crate::check::{self, Violation};
 use crate::failure::{Failure, reason};
-use crate::field::{Wire as _, choice, message as fields, read, stored_text, unknown_enum_value};
+use crate::field::{
+    Wire as _, choice, decode_field, message as fields, stored_text, unknown_enum_value,
+};
 use crate::pb::v1;
 use v1::refusal::Code as Pb;
 
@@ -338,9 +340,10 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
         Ok(Pb::ClientMismatch) => Refusal::ClientMismatch,
         Ok(Pb::BindingMismatch) => Refusal::BindingMismatch,
         Ok(Pb::Integrity) => Refusal::Integrity { head: Generation(pb.head_generation) },
-        Ok(Pb::Reused) => {
-            Refusal::Reused(read("refusal.reused", require_field("refusal.reused", pb.reused)?)?)
-        }
+        Ok(Pb::Reused) => Refusal::Reused(decode_field(
+            "refusal.reused",
+            require_field("refusal.reused", pb.reused)?,
+        )?),
         Ok(Pb::StaleRequest) => Refusal::StaleRequest,
         Ok(Pb::NameReused) => Refusal::NameReused,
         Ok(Pb::AlreadyExists) => Refusal::AlreadyExists,
@@ -361,7 +364,7 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
         Ok(Pb::Held) => {
             let held = require_field("refusal.held", pb.held)?;
             let remaining = DurationMs(held.remaining_ms);
-            Refusal::Held { holder: read("refusal.held.holder", held.holder)?, remaining }
+            Refusal::Held { holder: decode_field("refusal.held.holder", held.holder)?, remaining }
         }
         Ok(Pb::Lost) => Refusal::Lost,
         Ok(Pb::PreconditionFailed) => Refusal::PreconditionFailed,
@@ -397,10 +400,10 @@ fn require_field<T>(field: &str, part: Option<T>) -> Result<T, Violation> {
 fn decode_revoked(mut by: v1::Revoked) -> Result<RevokedBy, Violation> {
     // Take the reason out first, so that it is not validated like text in a request.
     let reason = stored_text(std::mem::take(&mut by.reason));
-    Ok(RevokedBy { reason, ..read("refusal.revoked", by)? })
+    Ok(RevokedBy { reason, ..decode_field("refusal.revoked", by)? })
 }
 
 fn decode_already(pb: Option<v1::Already>) -> Result<(UnixMs, Option<FamilyId>), Violation> {
     let pb = check::required("refusal.already", pb)?;
-    Ok((UnixMs(pb.at_unix_ms), read("refusal.already.family_id", pb.family_id)?))
+    Ok((UnixMs(pb.at_unix_ms), decode_field("refusal.already.family_id", pb.family_id)?))
 }

@@ -116,7 +116,7 @@ impl RequestParser {
             }
 
             // Read the `$<length>` header of the next argument, unless it has been read already.
-            let Some(missing) = self.arg_bytes_remaining else {
+            let Some(unread_bytes) = self.arg_bytes_remaining else {
                 let Some(first) = input.first() else { return Ok(None) };
                 if *first != b'$' {
                     return Err(ProtocolError::ExpectedBulk(*first));
@@ -139,22 +139,22 @@ impl RequestParser {
 
             // Read the argument's data, or discard the data if the request is too large.
             if self.is_too_large() {
-                let skipped = missing.min(input.len());
+                let skipped = unread_bytes.min(input.len());
                 input.advance(skipped);
-                self.arg_bytes_remaining = Some(missing - skipped);
-                if skipped < missing {
+                self.arg_bytes_remaining = Some(unread_bytes - skipped);
+                if skipped < unread_bytes {
                     return Ok(None);
                 }
             } else {
-                if input.len() < missing {
+                if input.len() < unread_bytes {
                     return Ok(None);
                 }
-                let word = input.split_to(missing - 2).freeze();
+                let arg = input.split_to(unread_bytes - 2).freeze();
                 if !input.starts_with(b"\r\n") {
                     return Err(ProtocolError::MissingCrlf);
                 }
                 input.advance(2);
-                self.args.push(word);
+                self.args.push(arg);
             }
 
             // The argument is complete. Return the request if this was its last argument.
@@ -165,7 +165,7 @@ impl RequestParser {
                     (true, _) => {
                         Request::TooLarge { arg_count: self.arg_count, bytes: self.total_bytes }
                     }
-                    (false, args) if self.is_large() => Request::ManyKeys(args),
+                    (false, args) if self.exceeds_normal_limits() => Request::ManyKeys(args),
                     (false, args) => Request::Command(args),
                 }));
             }
@@ -185,7 +185,7 @@ impl RequestParser {
     /// Returns whether the current request must be discarded. Multi-key commands have a higher
     /// limit than other commands.
     fn is_too_large(&self) -> bool {
-        let may_be_large = || match self.args.first() {
+        let may_be_multi_key = || match self.args.first() {
             Some(name) => MULTI_KEY_COMMANDS
                 .iter()
                 .any(|command| name.eq_ignore_ascii_case(command.as_bytes())),
@@ -193,10 +193,11 @@ impl RequestParser {
             // short, because it may turn out to be a multi-key command.
             None => self.args_remaining == self.arg_count && self.total_bytes <= LINE_BYTES_MAX,
         };
-        self.is_large() && (self.total_bytes > MULTI_KEY_BYTES_MAX || !may_be_large())
+        self.exceeds_normal_limits()
+            && (self.total_bytes > MULTI_KEY_BYTES_MAX || !may_be_multi_key())
     }
 
-    fn is_large(&self) -> bool {
+    fn exceeds_normal_limits(&self) -> bool {
         self.total_bytes > REQUEST_BYTES_MAX || self.arg_count > REQUEST_WORDS_MAX
     }
 }
@@ -208,8 +209,8 @@ fn read_line(input: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Pr
     };
 
     let line = input.split_to(end + 1).freeze();
-    let text = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]).len();
-    Ok(Some(line.slice(..text)))
+    let text_len = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]).len();
+    Ok(Some(line.slice(..text_len)))
 }
 
 /// Consumes an inline command: one line of space-separated arguments.
@@ -227,22 +228,22 @@ fn read_inline(input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError
 
 /// Consumes one argument of an inline command, with quotes and escapes as in `redis-cli`.
 fn read_inline_arg(rest: &mut &[u8]) -> Option<Vec<u8>> {
-    let mut word = Vec::new();
+    let mut arg = Vec::new();
     let mut quote = None;
     while let Some(&byte) = rest.split_off_first() {
         match (quote, byte) {
             (None, b'"' | b'\'') => quote = Some(byte),
             (None, _) if byte.is_ascii_whitespace() => break,
-            (Some(b'"'), b'\\') => word.push(unescape(rest)?),
-            (Some(b'\''), b'\\') if rest.starts_with(b"'") => word.push(unescape(rest)?),
+            (Some(b'"'), b'\\') => arg.push(unescape(rest)?),
+            (Some(b'\''), b'\\') if rest.starts_with(b"'") => arg.push(unescape(rest)?),
             _ if quote == Some(byte) => {
                 // A closing quote must be followed by whitespace or the end of the line.
-                return rest.first().is_none_or(u8::is_ascii_whitespace).then_some(word);
+                return rest.first().is_none_or(u8::is_ascii_whitespace).then_some(arg);
             }
-            _ => word.push(byte),
+            _ => arg.push(byte),
         }
     }
-    quote.is_none().then_some(word)
+    quote.is_none().then_some(arg)
 }
 
 /// Consumes the escape sequence after a backslash, and returns the unescaped byte.
@@ -252,8 +253,8 @@ fn unescape(rest: &mut &[u8]) -> Option<u8> {
         (b'x', Some((high, low))) => ((high << 4 | low) as u8, 3),
         (other, _) => {
             // `\n`, `\r`, `\t`, `\b` and `\a` are control characters. Any other byte is literal.
-            let named = b"nrtba".iter().position(|letter| *letter == other);
-            (named.map_or(other, |nth| b"\n\r\t\x08\x07"[nth]), 1)
+            let escape_index = b"nrtba".iter().position(|letter| *letter == other);
+            (escape_index.map_or(other, |nth| b"\n\r\t\x08\x07"[nth]), 1)
         }
     };
     rest.split_off(..len).map(|_| byte)
@@ -371,18 +372,20 @@ mod tests {
     }
 
     /// Feeds `bytes` to the parser in chunks of the given sizes, and returns the parsed requests.
-    fn parse(bytes: &[u8], pieces: &[usize]) -> Result<Vec<Request>, ProtocolError> {
-        let mut requests = RequestParser::default();
+    fn parse(bytes: &[u8], chunk_sizes: &[usize]) -> Result<Vec<Request>, ProtocolError> {
+        let mut parser = RequestParser::default();
         let mut input = BytesMut::new();
         let mut parsed = Vec::new();
         let mut rest = bytes;
-        let mut pieces = pieces.iter().cycle();
+        let mut chunk_sizes = chunk_sizes.iter().cycle();
 
         while !rest.is_empty() {
-            let piece = pieces.next().map_or(rest.len(), |piece| (*piece).clamp(1, rest.len()));
-            input.extend_from_slice(&rest[..piece]);
-            rest = &rest[piece..];
-            while let Some(request) = requests.next(&mut input)? {
+            let chunk_size = chunk_sizes
+                .next()
+                .map_or(rest.len(), |chunk_size| (*chunk_size).clamp(1, rest.len()));
+            input.extend_from_slice(&rest[..chunk_size]);
+            rest = &rest[chunk_size..];
+            while let Some(request) = parser.next(&mut input)? {
                 parsed.push(request);
             }
         }
@@ -390,14 +393,14 @@ mod tests {
         Ok(parsed)
     }
 
-    fn words() -> impl Strategy<Value = Vec<Vec<u8>>> {
+    fn arbitrary_args() -> impl Strategy<Value = Vec<Vec<u8>>> {
         prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 1..6)
     }
 
     proptest! {
         #[test]
         fn parsing_is_independent_of_chunk_boundaries(
-            all in prop::collection::vec(words(), 1..8),
+            all in prop::collection::vec(arbitrary_args(), 1..8),
             pieces in prop::collection::vec(1_usize..30, 1..20),
         ) {
             let parsed = parse(&encode(&all), &pieces).unwrap();
@@ -418,7 +421,7 @@ mod tests {
                 0..200,
             ),
             pieces in prop::collection::vec(1_usize..30, 1..20),
-            all in prop::collection::vec(words(), 1..4),
+            all in prop::collection::vec(arbitrary_args(), 1..4),
             at in any::<prop::sample::Index>(),
         ) {
             let _ = parse(&bytes, &pieces);
@@ -436,10 +439,10 @@ mod tests {
         let all = [vec![b"SET".to_vec(), b"a".to_vec(), large], many, vec![b"PING".to_vec()]];
         let parsed = parse(&encode(&all), &[10_000]).unwrap();
 
-        let large = Request::TooLarge { arg_count: 3, bytes: REQUEST_BYTES_MAX + 4 };
-        let many = Request::TooLarge { arg_count: 10_001, bytes: 30_003 };
+        let too_many_bytes = Request::TooLarge { arg_count: 3, bytes: REQUEST_BYTES_MAX + 4 };
+        let too_many_args = Request::TooLarge { arg_count: 10_001, bytes: 30_003 };
         let next = Request::Command(vec![Bytes::from_static(b"PING")]);
-        assert_eq!(parsed, [large, many, next]);
+        assert_eq!(parsed, [too_many_bytes, too_many_args, next]);
 
         // A multi-key command may exceed the normal limit on arguments.
         let keys = parse(&encode(&[vec![b"DEL".to_vec(); 20_000]]), &[7, 999]).unwrap();
@@ -473,8 +476,8 @@ mod tests {
         let quoted = parse(b"SET \"a \\x41\\n\\\"\" 'it\\'s\\n' \"\"\n", &[]).unwrap();
         assert_eq!(quoted, [words(&["SET", "a A\n\"", "it's\\n", ""])]);
 
-        for open in ["GET \"a\n", "GET 'a'b\n"] {
-            assert_eq!(parse(open.as_bytes(), &[]), Err(ProtocolError::UnbalancedQuotes));
+        for badly_quoted in ["GET \"a\n", "GET 'a'b\n"] {
+            assert_eq!(parse(badly_quoted.as_bytes(), &[]), Err(ProtocolError::UnbalancedQuotes));
         }
     }
 
@@ -489,7 +492,7 @@ mod tests {
 
         let map = RedisAnswer::Map(vec![(text("a"), RedisAnswer::Float(1.5))]);
         let pairs = RedisAnswer::Pairs(vec![(text("a"), RedisAnswer::Float(1.0))]);
-        for (reply, two, three) in [
+        for (reply, resp2, resp3) in [
             (RedisAnswer::Ok, "+OK\r\n", "+OK\r\n"),
             (RedisAnswer::Nil, "$-1\r\n", "_\r\n"),
             (RedisAnswer::NilList, "*-1\r\n", "_\r\n"),
@@ -499,8 +502,8 @@ mod tests {
             (RedisAnswer::Set(vec![text("")]), "*1\r\n$0\r\n\r\n", "~1\r\n$0\r\n\r\n"),
             (RedisError::new("ERR a\r\n+OK").into(), "-ERR a  +OK\r\n", "-ERR a  +OK\r\n"),
         ] {
-            assert_eq!(write(Version::Two, &reply), two);
-            assert_eq!(write(Version::Three, &reply), three);
+            assert_eq!(write(Version::Two, &reply), resp2);
+            assert_eq!(write(Version::Three, &reply), resp3);
         }
     }
 }

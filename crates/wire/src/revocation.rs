@@ -7,7 +7,7 @@ use jeton_types::reply::Done;
 use crate::Failure;
 use crate::answer::Revocation;
 use crate::check::{self, Violation};
-use crate::field::{Wire, message, read};
+use crate::field::{Wire, decode_field, message};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
@@ -63,7 +63,7 @@ fn decode_except(
     field: &str,
 ) -> Result<Except, Violation> {
     let families = families.iter().map(|family| check::family(field, family));
-    let sessions = sessions.iter().map(|session| read("session", session.clone()));
+    let sessions = sessions.iter().map(|session| decode_field("session", session.clone()));
     Ok(Except {
         families: families.collect::<Result<_, _>>()?,
         sessions: sessions.collect::<Result<_, _>>()?,
@@ -99,9 +99,9 @@ impl Wire<Option<v1::Suspendable>> for Suspendable {
         use v1::suspendable::Root;
         let root = check::required("", pb)?.root;
         Ok(match check::required("root", root)? {
-            Root::Subject(subject) => Self::Subject(read("subject", subject)?),
-            Root::Client(client) => Self::Client(read("client", client)?),
-            Root::FamilyId(id) => Self::Family(read("family_id", id)?),
+            Root::Subject(subject) => Self::Subject(decode_field("subject", subject)?),
+            Root::Client(client) => Self::Client(decode_field("client", client)?),
+            Root::FamilyId(id) => Self::Family(decode_field("family_id", id)?),
             Root::WholeTenant(true) => Self::Tenant,
             Root::WholeTenant(false) => {
                 let problem = "is false: set it to true, or name a subject, client or family";

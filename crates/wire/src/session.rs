@@ -16,7 +16,7 @@ use jeton_types::ids::{ClientId, UnixMs};
 use jeton_types::text::hex;
 
 use crate::check::Violation;
-use crate::field::{Wire, read};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 
 /// Returns the page token that resumes a listing after the session or client id `last`.
@@ -41,7 +41,7 @@ fn parse_page_token<T, E>(
 }
 
 fn decode_client(name: String) -> Result<ClientId, Violation> {
-    read("client", name)
+    decode_field("client", name)
 }
 
 fn decode_clients(names: Vec<String>) -> Result<Vec<ClientId>, Violation> {

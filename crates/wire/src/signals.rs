@@ -7,7 +7,7 @@ use jeton_types::issuer::{Hidden, StoredIssuer};
 use jeton_types::stream::{Acknowledged, Delivery, Status, StoredStream, Stream};
 
 use crate::check::{self, Violation};
-use crate::field::{Wire as _, choice, read};
+use crate::field::{Wire as _, choice, decode_field};
 use crate::pb::admin_v1 as pb;
 
 /// Encodes an issuer, without its private keys.
@@ -106,7 +106,8 @@ pub fn decode_stream_change(
     };
 
     let is_unspecified = requested.status == i32::from(pb::StreamStatus::Unspecified);
-    let status = if is_unspecified { None } else { Some(read("stream.status", requested.status)?) };
+    let status =
+        if is_unspecified { None } else { Some(decode_field("stream.status", requested.status)?) };
     Ok((tenant, id, StreamChange { requested, delivery, authorization, status }))
 }
 
@@ -120,8 +121,8 @@ impl StreamChange {
     pub fn apply_to(self, before: Option<Stream>) -> Result<Stream, Violation> {
         let Self { requested, delivery, authorization, status } = self;
         let is_new = before.is_none();
-        let new = || Stream { audience: requested.id.as_str().into(), ..Stream::default() };
-        let before = before.unwrap_or_else(new);
+        let new_stream = || Stream { audience: requested.id.as_str().into(), ..Stream::default() };
+        let before = before.unwrap_or_else(new_stream);
         let or_current =
             |value: String, current| if value.is_empty() { current } else { Arc::from(value) };
 
@@ -138,8 +139,8 @@ impl StreamChange {
             // credential is never sent to a different URL.
             (
                 Some(Delivery::Push { url, authorization: None }),
-                Delivery::Push { url: before, authorization },
-            ) if url == before => Delivery::Push { url, authorization },
+                Delivery::Push { url: previous_url, authorization },
+            ) if url == previous_url => Delivery::Push { url, authorization },
             (Some(delivery), _) => delivery,
         };
 
@@ -183,6 +184,6 @@ pub fn decode_stream_ids(
     id: &str,
     prefix: &str,
 ) -> Result<(TenantId, StreamId), Violation> {
-    let tenant = read(&format!("{prefix}tenant"), tenant.to_owned())?;
-    Ok((tenant, read(&format!("{prefix}id"), id.to_owned())?))
+    let tenant = decode_field(&format!("{prefix}tenant"), tenant.to_owned())?;
+    Ok((tenant, decode_field(&format!("{prefix}id"), id.to_owned())?))
 }

@@ -6,7 +6,7 @@ use jeton_types::feed::{Change, FeedEntry};
 use jeton_types::ids::{ClusterId, Position, UnixMs};
 
 use crate::check::{self, Violation};
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::revocation;
 
@@ -44,9 +44,9 @@ pub fn decode_cursor(field: &str, pb: &v1::FeedPosition) -> Result<FeedPlace, Vi
 /// Encodes a feed entry for watchers, without the changes that are only for Shared Signals streams.
 #[must_use]
 pub fn encode_event(cluster: ClusterId, entry: &FeedEntry) -> v1::RevocationEvent {
-    let at = FeedPlace { cluster, position: entry.position, at: entry.at };
+    let cursor = FeedPlace { cluster, position: entry.position, at: entry.at };
     v1::RevocationEvent {
-        at: Some(encode_cursor(&at)),
+        at: Some(encode_cursor(&cursor)),
         // An entry that never expires is sent without an expiry time.
         until_unix_ms: (entry.until != UnixMs(u64::MAX)).then_some(entry.until.0),
         changes: entry
@@ -108,36 +108,38 @@ fn encode_root(what: &Suspendable) -> v1::SuspendedRoot {
 /// # Errors
 /// [`Violation`] if the message violates the protocol, or belongs to a newer version of it.
 pub fn decode_event(pb: v1::RevocationEvent) -> Result<(ClusterId, FeedEntry), Violation> {
-    let at = decode_cursor("at", &check::required("at", pb.at)?)?;
+    let cursor = decode_cursor("at", &check::required("at", pb.at)?)?;
     let changes = pb.changes.into_iter().map(decode_change).collect::<Result<_, _>>()?;
     let until = UnixMs(pb.until_unix_ms.unwrap_or(u64::MAX));
-    Ok((at.cluster, FeedEntry { position: at.position, at: at.at, until, changes }))
+    Ok((cursor.cluster, FeedEntry { position: cursor.position, at: cursor.at, until, changes }))
 }
 
 fn decode_change(pb: v1::RevocationChange) -> Result<Change, Violation> {
     use v1::revocation_change::Change as Pb;
     Ok(match check::required("changes.change", pb.change)? {
         Pb::FamilyRevoked(message) => Change::FamilyRevoked {
-            family: read("family_id", message.family_id)?,
-            cause: read("cause", message.cause)?,
+            family: decode_field("family_id", message.family_id)?,
+            cause: decode_field("cause", message.cause)?,
         },
-        Pb::SessionEnded(session) => Change::SessionEnded { session: read("session", session)? },
+        Pb::SessionEnded(session) => {
+            Change::SessionEnded { session: decode_field("session", session)? }
+        }
         Pb::Cutoff(message) => Change::Cutoff {
-            subject: read("subject", message.subject)?,
-            client: read("client", message.client)?,
-            device: read("device", message.device)?,
-            session: read("session", message.session)?,
+            subject: decode_field("subject", message.subject)?,
+            client: decode_field("client", message.client)?,
+            device: decode_field("device", message.device)?,
+            session: decode_field("session", message.session)?,
             except: revocation::decode_spared(
                 &message.except_family_ids,
                 &message.except_sessions,
             )?,
         },
         Pb::ReauthenticationOf(subject) => {
-            Change::Reauthentication { subject: read("subject", subject)? }
+            Change::Reauthentication { subject: decode_field("subject", subject)? }
         }
         Pb::AccessTokenRevoked(message) => Change::AccessTokenRevoked {
-            jti: read("jti", message.jti)?,
-            client: read("client", message.client)?,
+            jti: decode_field("jti", message.jti)?,
+            client: decode_field("client", message.client)?,
         },
         Pb::Suspended(message) => Change::Suspended { what: decode_root(message)? },
         Pb::Resumed(message) => Change::Resumed { what: decode_root(message)? },
@@ -147,9 +149,9 @@ fn decode_change(pb: v1::RevocationChange) -> Result<Change, Violation> {
 fn decode_root(pb: v1::SuspendedRoot) -> Result<Suspendable, Violation> {
     use v1::suspended_root::Root;
     Ok(match check::required("root", pb.root)? {
-        Root::Subject(subject) => Suspendable::Subject(read("subject", subject)?),
-        Root::Client(client) => Suspendable::Client(read("client", client)?),
-        Root::FamilyId(family) => Suspendable::Family(read("root.family_id", family)?),
+        Root::Subject(subject) => Suspendable::Subject(decode_field("subject", subject)?),
+        Root::Client(client) => Suspendable::Client(decode_field("client", client)?),
+        Root::FamilyId(family) => Suspendable::Family(decode_field("root.family_id", family)?),
         Root::WholeTenant(_) => Suspendable::Tenant,
     })
 }
@@ -208,10 +210,10 @@ mod tests {
             let cluster = ClusterId([3; 16]);
             assert_eq!(decode_event(encode_event(cluster, &entry)), Ok((cluster, entry.clone())));
 
-            let mut more = entry.clone();
-            more.changes.push(Change::Ended(Box::default()));
+            let mut with_stream_change = entry.clone();
+            with_stream_change.changes.push(Change::Ended(Box::default()));
             assert_eq!(
-                encode_event(cluster, &more),
+                encode_event(cluster, &with_stream_change),
                 encode_event(cluster, &entry),
                 "changes that are only for streams must not be sent to watchers"
             );
@@ -220,10 +222,12 @@ mod tests {
 
     #[test]
     fn unknown_change_is_an_error() {
-        let at = FeedPlace { cluster: ClusterId([3; 16]), position: Position(1), at: UnixMs(1) };
+        let cursor =
+            FeedPlace { cluster: ClusterId([3; 16]), position: Position(1), at: UnixMs(1) };
         let unknown = v1::RevocationChange { change: None };
         let changes = vec![unknown];
-        let pb = v1::RevocationEvent { at: Some(encode_cursor(&at)), until_unix_ms: None, changes };
+        let pb =
+            v1::RevocationEvent { at: Some(encode_cursor(&cursor)), until_unix_ms: None, changes };
         assert!(decode_event(pb).is_err());
     }
 }

@@ -65,8 +65,8 @@ fn report(line: HolderReport) {
 #[tokio::test]
 #[ignore = "not a test: the process that another test starts and kills"]
 async fn child_process() -> Result<()> {
-    let role = std::env::var(HOLDER_ENV).context(HOLDER_ENV)?;
-    let (seed, endpoints) = role.split_once(' ').context("expected a seed and endpoints")?;
+    let settings = std::env::var(HOLDER_ENV).context(HOLDER_ENV)?;
+    let (seed, endpoints) = settings.split_once(' ').context("expected a seed and endpoints")?;
     let seed: u64 = seed.parse()?;
 
     // The test framework has printed the test's name without a newline. Add one, so that the first
@@ -102,9 +102,9 @@ struct Contender {
 impl Contender {
     async fn run(mut self) -> Result<()> {
         loop {
-            let new = NewLease::new(lock_name(self.lock)).ttl(LEASE_TTL).wait(ACQUIRE_TIMEOUT);
+            let request = NewLease::new(lock_name(self.lock)).ttl(LEASE_TTL).wait(ACQUIRE_TIMEOUT);
             // Failures are expected while nodes are killed, so retry.
-            let Ok(Acquisition::Granted(lease)) = self.tenant.acquire(new, CALL_TIMEOUT).await
+            let Ok(Acquisition::Granted(lease)) = self.tenant.acquire(request, CALL_TIMEOUT).await
             else {
                 continue;
             };
@@ -190,17 +190,17 @@ impl Contender {
     /// Overwrites the guarded record on condition that the lock is held with `fence`, and reports
     /// the result. If the write is refused, calls `is_held` to report whether the writer still
     /// considers its lease valid.
-    async fn write(&mut self, fence: Fence, writer: Writer, held: impl Fn() -> bool) {
+    async fn write(&mut self, fence: Fence, writer: Writer, is_held: impl Fn() -> bool) {
         self.write_count += 1;
         let lock = self.lock;
         let name = lock_name(self.lock);
         let value = format!("{}/{}", fence.0, self.write_count);
         let put = NewRecord::new(KIND, digest(&name)).value(value);
-        let guarded = self.tenant.transact().when(When::lock_held(&name, fence));
+        let transaction = self.tenant.transact().when(When::lock_held(&name, fence));
 
         report(HolderReport::Sent { lock, writer });
         // A failed write may or may not have taken effect, so there is no result to report.
-        let Ok(response) = guarded.then(Step::put_record(put)).send(CALL_TIMEOUT).await else {
+        let Ok(response) = transaction.then(Step::put_record(put)).send(CALL_TIMEOUT).await else {
             return;
         };
 
@@ -210,7 +210,7 @@ impl Contender {
             Ok([Performed::RecordPut { version }]) => {
                 report(HolderReport::Wrote { lock, fence, writer, version: *version, position });
             }
-            _ => report(HolderReport::Refused { lock, fence, writer, held: held() }),
+            _ => report(HolderReport::Refused { lock, fence, writer, held: is_held() }),
         }
     }
 }
@@ -260,8 +260,8 @@ impl Holder {
     /// Sends `signal` to the holder process, but not to its process group.
     async fn signal(&self, signal: &str) -> Result<()> {
         let pid = self.child.id().context("the holder has exited")?.to_string();
-        let sent = Command::new("kill").args([signal, &pid]).status().await?;
-        ensure!(sent.success(), "can't signal a holder");
+        let status = Command::new("kill").args([signal, &pid]).status().await?;
+        ensure!(status.success(), "can't signal a holder");
         Ok(())
     }
 }

@@ -152,17 +152,17 @@ pub struct LockHistory {
 
 impl LockHistory {
     /// Records a report, and checks the rules that don't need the complete history.
-    pub fn add(&mut self, line: HolderReport) -> Result<()> {
-        match line {
+    pub fn add(&mut self, report: HolderReport) -> Result<()> {
+        match report {
             HolderReport::Granted { fence, at_ns, .. } => {
-                let before = self.grants.insert(fence, at_ns);
-                ensure!(before.is_none(), "fence {fence} was granted twice");
+                let duplicate = self.grants.insert(fence, at_ns);
+                ensure!(duplicate.is_none(), "fence {fence} was granted twice");
             }
             HolderReport::Sent { .. } => self.sent += 1,
             HolderReport::Wrote { fence, writer, version, position, .. } => {
                 ensure!(writer != Writer::Spent, "a write with spent fence {fence} was accepted");
-                let before = self.versions.insert(version, Version { fence, position });
-                ensure!(before.is_none(), "version {version} was written twice");
+                let duplicate = self.versions.insert(version, Version { fence, position });
+                ensure!(duplicate.is_none(), "version {version} was written twice");
             }
             HolderReport::Refused { fence, writer, held, .. } => {
                 ensure!(!held, "fence {fence} was refused before its holder's local deadline");
@@ -194,14 +194,19 @@ impl LockHistory {
     /// between an expired lease's local deadline and the next grant.
     pub fn check_holds(&self) -> Result<Option<u128>> {
         let mut min_margin = None;
-        for ((fence, at), (next, next_at)) in self.grants.iter().zip(self.grants.iter().skip(1)) {
-            ensure!(at < next_at, "{next} is larger than {fence} and was granted before it");
+        for ((fence, granted_at), (next_fence, next_at)) in
+            self.grants.iter().zip(self.grants.iter().skip(1))
+        {
+            ensure!(
+                granted_at < next_at,
+                "{next_fence} is larger than {fence} and was granted before it"
+            );
 
             // No holder reported the end of this hold.
             let Some(end) = self.ends.get(fence) else { continue };
             ensure!(
                 end.until_ns < *next_at,
-                "{next} was granted at {next_at} ns, {fence} was held until {} ns",
+                "{next_fence} was granted at {next_at} ns, {fence} was held until {} ns",
                 end.until_ns
             );
 
@@ -238,8 +243,11 @@ impl LockHistory {
     /// Checks that the stored record matches the last write, and that every version comes from a
     /// write that a holder sent.
     pub fn check_final_version(&self, version: u64, value: &str) -> Result<()> {
-        let known = self.versions.last_key_value().map_or(0, |(version, _)| *version);
-        ensure!(known <= version, "version {known} was acknowledged, but {version} is stored");
+        let acknowledged = self.versions.last_key_value().map_or(0, |(version, _)| *version);
+        ensure!(
+            acknowledged <= version,
+            "version {acknowledged} was acknowledged, but {version} is stored"
+        );
 
         // Each version that wasn't acknowledged must come from a write whose response was lost.
         let refused = self.refused_careful + self.refused_reckless + self.refused_spent;
@@ -256,8 +264,8 @@ impl LockHistory {
         match self.versions.get(&version) {
             Some(last) => ensure!(last.fence == fence, "wrote {last:?}, but read {value:?}"),
             None => {
-                let before = self.versions.last_key_value().map_or(0, |(_, last)| last.fence);
-                ensure!(before <= fence, "{value:?} overwrote the larger fence {before}");
+                let last_fence = self.versions.last_key_value().map_or(0, |(_, last)| last.fence);
+                ensure!(last_fence <= fence, "{value:?} overwrote the larger fence {last_fence}");
             }
         }
         Ok(())
@@ -320,13 +328,13 @@ mod tests {
     #[test]
     fn stale_writes_are_detected() {
         let grants = [granted(10, 1), granted(20, 2)];
-        let with =
+        let check =
             |writes: &[HolderReport]| history(&[&grants[..], writes].concat()).check_versions();
 
-        with(&[wrote(10, 1, 12), wrote(20, 2, 22)]).unwrap();
-        assert!(with(&[wrote(20, 1, 22), wrote(10, 2, 23)]).is_err(), "the fence decreases");
-        assert!(with(&[wrote(10, 1, 21)]).is_err(), "the write follows the next grant");
-        assert!(with(&[wrote(10, 2, 12), wrote(10, 1, 13)]).is_err(), "the version decreases");
+        check(&[wrote(10, 1, 12), wrote(20, 2, 22)]).unwrap();
+        assert!(check(&[wrote(20, 1, 22), wrote(10, 2, 23)]).is_err(), "the fence decreases");
+        assert!(check(&[wrote(10, 1, 21)]).is_err(), "the write follows the next grant");
+        assert!(check(&[wrote(10, 2, 12), wrote(10, 1, 13)]).is_err(), "the version decreases");
 
         let spent = HolderReport::Wrote {
             lock: 0,
@@ -347,14 +355,17 @@ mod tests {
     }
 
     #[test]
-    fn the_last_version_must_come_from_a_holder() {
+    fn final_version_must_match_the_writes_of_the_holders() {
         let sent = HolderReport::Sent { lock: 0, writer: Writer::Reckless };
         let lines = [granted(10, 1), sent, wrote(10, 1, 12), sent];
 
         history(&lines).check_final_version(1, "10/0").unwrap();
         history(&lines).check_final_version(2, "10/1").expect("the second response was lost");
 
-        assert!(history(&lines).check_final_version(3, "10/1").is_err(), "more versions than writes");
+        assert!(
+            history(&lines).check_final_version(3, "10/1").is_err(),
+            "more versions than writes"
+        );
         assert!(
             history(&lines).check_final_version(0, "10/0").is_err(),
             "an acknowledged write is lost"

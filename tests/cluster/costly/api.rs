@@ -80,7 +80,7 @@ impl Call {
     }
 
     /// Returns the field of `Operation` that carries this call, if the call can be pipelined.
-    fn operation(&self) -> Option<FieldDescriptor> {
+    fn operation_field(&self) -> Option<FieldDescriptor> {
         let input = self.method.input();
         let operation = API.get_message_by_name("jeton.v1.Operation")?;
         operation.fields().find(|field| field.kind().as_message() == Some(&input))
@@ -88,20 +88,20 @@ impl Call {
 
     /// Builds a pipeline message that repeats this call `count` times, or as often as fits.
     pub fn pipeline(&self, count: usize) -> Result<Request> {
-        let field = self.operation().context("this method can't be in a pipeline")?;
+        let field = self.operation_field().context("this method can't be in a pipeline")?;
         let length = self.protobuf.bytes.len();
         // Reserve 20 bytes per operation for its tag, its deadline and the field headers.
         let count = count.min(MESSAGE_BYTES_MAX / (length + 20));
 
         // Only the prefix differs between operations. The same encoded request follows each prefix.
-        let heads = (0..count as u64).map(|tag| {
+        let prefixes = (0..count as u64).map(|tag| {
             let operation = v1::Operation { tag, deadline_ms: DEADLINE_MS, ..Default::default() };
             let head = [operation.encode_to_vec(), field_header(field.number(), length)].concat();
             Template::fixed([field_header(1, head.len() + length), head].concat())
         });
-        let heads: Vec<_> = heads.collect();
+        let prefixes: Vec<_> = prefixes.collect();
 
-        let template = Template::join(heads.iter().flat_map(|head| [head, &self.protobuf]));
+        let template = Template::join(prefixes.iter().flat_map(|head| [head, &self.protobuf]));
         Ok(Request { protocol: Protocol::Grpc(method("Pipeline")?), template, operations: count })
     }
 
@@ -111,12 +111,13 @@ impl Call {
         let count = count.min(MESSAGE_BYTES_MAX / (self.json.bytes.len() + 64));
 
         let name = field.json_name();
-        let first = Template::fixed(format!(r#"{{"operations":[{{"{name}":"#));
-        let next = Template::fixed(format!(r#"}},{{"{name}":"#));
-        let end = Template::fixed("}]}");
+        let opening = Template::fixed(format!(r#"{{"operations":[{{"{name}":"#));
+        let separator = Template::fixed(format!(r#"}},{{"{name}":"#));
+        let closing = Template::fixed("}]}");
 
-        let others = (1..count).flat_map(|_| [&next, &self.json]);
-        let body = Template::join([&first, &self.json].into_iter().chain(others).chain([&end]));
+        let repetitions = (1..count).flat_map(|_| [&separator, &self.json]);
+        let body =
+            Template::join([&opening, &self.json].into_iter().chain(repetitions).chain([&closing]));
         Ok(Request { operations: count, ..json_request(&method("Pipeline")?, &body) })
     }
 
@@ -124,7 +125,7 @@ impl Call {
     /// In a short run (a slice), returns only one of these requests, chosen at random.
     pub fn for_all_protocols(&self, rng: &InputRng, batch_size: usize) -> Result<Vec<Request>> {
         let mut requests = vec![self.grpc(), self.json()];
-        if let Some(field) = self.operation() {
+        if let Some(field) = self.operation_field() {
             let batch_size = rng.scaled(batch_size);
             requests.push(self.pipeline(rng.near(batch_size.min(PIPELINE_OPERATIONS_MAX)))?);
             // Listings are left out of JSON batches.
@@ -154,9 +155,9 @@ pub fn fields(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
         loop {
             // The API has no fixed-width fields, so a varint follows every key: either the value or
             // its length.
-            let (number, kind) = decode_key(&mut bytes).ok()?;
+            let (number, wire_type) = decode_key(&mut bytes).ok()?;
             let value = decode_varint(&mut bytes);
-            if kind == WireType::LengthDelimited {
+            if wire_type == WireType::LengthDelimited {
                 return Some((number, bytes.split_off(..value.ok()? as usize)?));
             }
         }

@@ -59,19 +59,21 @@ impl Bystander {
     pub async fn start(addresses: Vec<String>, options: &Options) -> Result<Self> {
         let (stop, stopped) = watch::channel(false);
         let (ready_sender, ready) = oneshot::channel();
-        let per_s = options.revocations_per_s;
+        let revocations_per_s = options.revocations_per_s;
         let response_timeout = options.response_timeout;
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::spawn(move || {
             runtime.block_on(async {
-                let call_interval = Duration::from_secs(1) / per_s;
+                let call_interval = Duration::from_secs(1) / revocations_per_s;
                 // Log in enough users for five seconds of revocations.
-                let users =
-                    Arc::new(Users::new(&addresses, per_s as usize * 5, response_timeout).await?);
+                let users = Arc::new(
+                    Users::new(&addresses, revocations_per_s as usize * 5, response_timeout)
+                        .await?,
+                );
                 let _ = ready_sender.send(());
 
-                let locks = locks(
+                let locks = sample_locks(
                     &addresses,
                     call_interval * REVOCATIONS_PER_LOCK,
                     response_timeout,
@@ -150,7 +152,7 @@ impl Users {
                 let follow_up = async {
                     revoked?;
                     if let Some((_, issued)) = &login {
-                        users.check(number, issued).await?;
+                        users.check_revoked(number, issued).await?;
                     }
                     users.log_in(format!("user-{number}")).await.context("the next login")
                 };
@@ -183,7 +185,7 @@ impl Users {
     }
 
     /// Checks that another node refuses the revoked token.
-    async fn check(&self, number: usize, revoked: &Issued) -> Result<()> {
+    async fn check_revoked(&self, number: usize, revoked: &Issued) -> Result<()> {
         let node = &self.nodes[(number + 1) % self.nodes.len()];
         let response = node.validate(&revoked.token, Check::new(), self.response_timeout).await;
         let response = response.context("can't validate the revoked token")?;
@@ -195,7 +197,7 @@ impl Users {
 
 /// Acquires and releases a lock every `call_interval`, cycling through the nodes, until `stop` is
 /// set. Returns a sample per lock.
-async fn locks(
+async fn sample_locks(
     addresses: &[String],
     call_interval: Duration,
     response_timeout: Duration,
@@ -211,8 +213,11 @@ async fn locks(
         let number = calls.len();
         let pool = Arc::clone(&pools[number % pools.len()]);
         calls.spawn(async move {
-            let result =
-                timeout(response_timeout, lock(&pool.0, &pool.1, &format!("lock-{number}"))).await;
+            let result = timeout(
+                response_timeout,
+                acquire_and_release(&pool.0, &pool.1, &format!("lock-{number}")),
+            )
+            .await;
             Sample::new(due, due.elapsed(), result.context("no response").flatten())
         });
     }
@@ -221,7 +226,11 @@ async fn locks(
 }
 
 /// Acquires and releases the lock `name`. Opens a new connection if `pool` has no idle one.
-async fn lock(address: &str, pool: &Mutex<Vec<RedisConnection>>, name: &str) -> Result<()> {
+async fn acquire_and_release(
+    address: &str,
+    pool: &Mutex<Vec<RedisConnection>>,
+    name: &str,
+) -> Result<()> {
     let idle = pool.lock().pop();
     let mut connection = match idle {
         Some(connection) => connection,

@@ -100,10 +100,10 @@ impl Connection {
         let bytes = request.template.fill();
         let count = request.operations;
         let outcome = match &request.protocol {
-            Protocol::Redis => self.redis(&bytes, count, None).await,
-            Protocol::RedisUnread(after) => self.redis(&bytes, 0, Some(*after)).await,
-            Protocol::Grpc(method) => self.grpc(method, bytes, count).await,
-            Protocol::Http(method) => self.http(&bytes, method.is_some()).await,
+            Protocol::Redis => self.send_redis(&bytes, count, None).await,
+            Protocol::RedisUnread(delay) => self.send_redis(&bytes, 0, Some(*delay)).await,
+            Protocol::Grpc(method) => self.send_grpc(method, bytes, count).await,
+            Protocol::Http(method) => self.send_http(&bytes, method.is_some()).await,
         };
         outcome.unwrap_or_else(|error| Outcome::Lost(format!("{error:#}")))
     }
@@ -121,7 +121,7 @@ impl Connection {
 
     /// Sends Redis commands and reads `reply_count` replies. If `disconnect_after` is set, reads
     /// nothing and disconnects after that delay.
-    async fn redis(
+    async fn send_redis(
         &mut self,
         bytes: &[u8],
         reply_count: usize,
@@ -136,7 +136,7 @@ impl Connection {
                 let login = Commands::new(["AUTH", COSTLY, "any"]).then(&select).request();
                 socket.write_all(&login.template.bytes).await?;
                 match ResponseReader::new(&mut socket, &mut self.buffer, self.response_timeout)
-                    .redis(2)
+                    .read_redis_replies(2)
                     .await?
                 {
                     Outcome::Answered => socket,
@@ -146,17 +146,17 @@ impl Connection {
         };
 
         let (reader, writer) = socket.split();
-        if let Some(after) = disconnect_after {
-            return exchange(writer, bytes, sleep(after).map(|()| Ok(Outcome::Answered))).await;
+        if let Some(delay) = disconnect_after {
+            return exchange(writer, bytes, sleep(delay).map(|()| Ok(Outcome::Answered))).await;
         }
 
         let reader = ResponseReader::new(reader, &mut self.buffer, self.response_timeout);
-        let outcome = exchange(writer, bytes, reader.redis(reply_count)).await?;
+        let outcome = exchange(writer, bytes, reader.read_redis_replies(reply_count)).await?;
         self.redis = Some(socket);
         Ok(outcome)
     }
 
-    async fn http(&mut self, bytes: &[u8], is_api: bool) -> Result<Outcome> {
+    async fn send_http(&mut self, bytes: &[u8], is_api: bool) -> Result<Outcome> {
         let mut socket = match self.http.take() {
             Some(socket) => socket,
             None => self.open().await?,
@@ -164,7 +164,7 @@ impl Connection {
 
         let (reader, writer) = socket.split();
         let reader = ResponseReader::new(reader, &mut self.buffer, self.response_timeout);
-        let (status, is_reusable) = exchange(writer, bytes, reader.http()).await?;
+        let (status, is_reusable) = exchange(writer, bytes, reader.read_http_response()).await?;
         self.http = is_reusable.then_some(socket);
 
         // The JSON API reports refusals with a success status, so its small responses are parsed.
@@ -175,9 +175,9 @@ impl Connection {
         let body: Value = serde_json::from_slice(&self.buffer)
             .with_context(|| format!("status {status} came without JSON"))?;
         // The JSON API and the OAuth endpoints use different field names for errors.
-        let text = |names: [&str; 2]| names.iter().find_map(|name| body[name].as_str());
-        let reason = text(["reason", "error"]).unwrap_or_default();
-        let message = text(["detail", "error_description"]).unwrap_or_default();
+        let text_field = |names: [&str; 2]| names.iter().find_map(|name| body[name].as_str());
+        let reason = text_field(["reason", "error"]).unwrap_or_default();
+        let message = text_field(["detail", "error_description"]).unwrap_or_default();
 
         Ok(match status {
             ..400 => api::json_outcome(&body),
@@ -186,7 +186,7 @@ impl Connection {
         })
     }
 
-    async fn grpc(
+    async fn send_grpc(
         &mut self,
         method: &MethodDescriptor,
         message: Bytes,
@@ -207,8 +207,8 @@ impl Connection {
         // Never close a request stream. The nodes then accumulate idle streams, which must not
         // retain the memory of their large messages.
         let is_streaming = method.is_client_streaming();
-        let rest = stream::pending().take(usize::from(is_streaming));
-        let mut request = tonic::Request::new(stream::iter([message]).chain(rest));
+        let endless_tail = stream::pending().take(usize::from(is_streaming));
+        let mut request = tonic::Request::new(stream::iter([message]).chain(endless_tail));
         if !is_streaming {
             request.set_timeout(Duration::from_millis(DEADLINE_MS));
         }
@@ -278,7 +278,7 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
     }
 
     /// Skips `remaining` Redis replies. Returns the first error among them as the outcome.
-    async fn redis(mut self, mut remaining: usize) -> Result<Outcome> {
+    async fn read_redis_replies(mut self, mut remaining: usize) -> Result<Outcome> {
         // `offset` points past the buffer while a long bulk string is skipped.
         let mut outcome = Outcome::Answered;
         let mut offset = 0;
@@ -299,11 +299,11 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
                 continue;
             }
 
-            let first = bytes[offset];
+            let type_marker = bytes[offset];
             let start = offset + 1;
             (remaining, offset) = (remaining - 1, end + 1);
             let length = || str::from_utf8(&bytes[start..end - 1]).ok()?.parse::<usize>().ok();
-            match first {
+            match type_marker {
                 // Each element of an array is one more reply to skip.
                 b'*' => remaining += length().unwrap_or(0),
                 // Skip the content of a bulk string and its CRLF.
@@ -339,7 +339,7 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
 
     /// Reads an HTTP response, and leaves its body in the buffer. Returns the status and whether
     /// the socket is reusable. An event stream is read up to the end of its snapshot.
-    async fn http(mut self) -> Result<(u16, bool)> {
+    async fn read_http_response(mut self) -> Result<(u16, bool)> {
         let head = self.read_until(b"\r\n\r\n").await?;
         // The status code follows "HTTP/1.1 ".
         let status = head.get(9..12).context("this is not HTTP")?.parse()?;
@@ -361,10 +361,10 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
             // Search only the end of the chunk for the event that completes a snapshot. That event
             // is short, and so are all events after it.
             let tail = &chunk[length.saturating_sub(512)..];
-            let ends = ["event: complete", "event: fresh", "event: end"];
+            let end_markers = ["event: complete", "event: fresh", "event: end"];
             if length == 0
                 || is_event_stream
-                    && ends.iter().any(|marker| find(tail, marker.as_bytes()).is_some())
+                    && end_markers.iter().any(|marker| find(tail, marker.as_bytes()).is_some())
             {
                 *self.buffer = body;
                 return Ok((status, status < 400 && !is_event_stream));

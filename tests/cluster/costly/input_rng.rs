@@ -52,14 +52,14 @@ impl InputRng {
             return vec![1, limit];
         }
 
-        let mut numbers = vec![limit + 1];
-        let mut number = limit;
-        while number > 1 {
-            numbers.push(number);
-            number = number * (34 + self.below(33)) / 100;
+        let mut sizes = vec![limit + 1];
+        let mut size = limit;
+        while size > 1 {
+            sizes.push(size);
+            size = size * (34 + self.below(33)) / 100;
         }
-        numbers.push(1);
-        numbers
+        sizes.push(1);
+        sizes
     }
 
     /// Returns `count` in the soak test, and a fiftieth of it in a short run (a slice), which has

@@ -19,7 +19,7 @@ pub struct Kind {
 }
 
 impl Kind {
-    pub fn has_keys(self) -> bool {
+    pub fn uses_redis_keys(self) -> bool {
         self.name.starts_with("keys/") || self.name.starts_with("scripts/")
     }
 }

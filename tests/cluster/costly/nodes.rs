@@ -37,15 +37,18 @@ impl Nodes {
         // Cap the memory with RLIMIT_DATA, which needs no privileges. The limit must be set before
         // the allocator reserves memory, so a wrapper script sets it. The script then strips
         // `-capped` from its own path to find the binary.
-        let capped = files.path().join("jeton-capped");
+        let wrapper_script = files.path().join("jeton-capped");
         let limits = format!("ulimit -c 0 && ulimit -d {}", cap / 1_024);
-        std::fs::write(&capped, format!("#!/bin/sh\n{limits} && exec \"${{0%-*}}\" \"$@\"\n"))?;
-        std::fs::set_permissions(&capped, std::fs::Permissions::from_mode(0o755))?;
+        std::fs::write(
+            &wrapper_script,
+            format!("#!/bin/sh\n{limits} && exec \"${{0%-*}}\" \"$@\"\n"),
+        )?;
+        std::fs::set_permissions(&wrapper_script, std::fs::Permissions::from_mode(0o755))?;
 
         let flags = [web::flags(files.path())?, options.flags.clone()].concat();
         let spec = if options.is_slice() { ClusterSpec::small } else { ClusterSpec::new };
         let flags = flags.into_iter().map(Into::into).collect();
-        let mut cluster = Cluster::start(ClusterSpec { flags, ..spec(capped, NODES) })?;
+        let mut cluster = Cluster::start(ClusterSpec { flags, ..spec(wrapper_script, NODES) })?;
         cluster.wait_ready(STARTUP_TIMEOUT).await?;
 
         for tenant in [COSTLY, BYSTANDER] {
@@ -57,17 +60,20 @@ impl Nodes {
         }
 
         let nodes = Self { cluster, _files: files };
-        let has_risen = |all: &[ClusterStatus]| {
+        let is_at_highest_level = |all: &[ClusterStatus]| {
             let members = all.iter().flat_map(|status| &status.members);
-            let known = members.filter_map(|member| member.level).max();
-            all.iter().all(|status| Some(status.level) == known)
+            let highest_level = members.filter_map(|member| member.level).max();
+            all.iter().all(|status| Some(status.level) == highest_level)
         };
-        nodes.wait(STARTUP_TIMEOUT, has_risen).await.context("the level doesn't rise")?;
+        nodes
+            .wait_for_statuses(STARTUP_TIMEOUT, is_at_highest_level)
+            .await
+            .context("the level doesn't rise")?;
         Ok(nodes)
     }
 
     /// Waits until the statuses of all nodes fulfil a condition.
-    async fn wait(
+    async fn wait_for_statuses(
         &self,
         timeout: Duration,
         condition: impl Fn(&[ClusterStatus]) -> bool,
@@ -89,27 +95,32 @@ impl Nodes {
         let tenant = self.cluster.client(0)?.tenant(BYSTANDER)?;
         // Commit a harmless write to learn a position that follows all earlier writes.
         let position = tenant.revoke_where(Cut::of_subject("nobody"), timeout).await?;
-        let statuses =
-            self.wait(timeout, |all| all.iter().all(|status| status.position >= position)).await;
+        let statuses = self
+            .wait_for_statuses(timeout, |all| all.iter().all(|status| status.position >= position))
+            .await;
         Ok((position, statuses.context("a node doesn't catch up")?[0].term))
     }
 
     /// Checks that all nodes have the same state digest once they have applied all committed
     /// writes.
     pub async fn compare_digests(&self, timeout: Duration) -> Result<()> {
-        let (after, _) = self.wait_for_catch_up(timeout).await?;
+        let (position_min, _) = self.wait_for_catch_up(timeout).await?;
 
         // Find a recent position for which every node has reported a digest.
-        let common = |all: &[ClusterStatus]| {
+        let find_common_position = |all: &[ClusterStatus]| {
             let mut digests: BTreeMap<_, Vec<_>> = BTreeMap::new();
             for (position, digest) in all.iter().flat_map(|status| &status.digests) {
                 digests.entry(*position).or_default().push(digest.clone());
             }
-            digests.into_iter().find(|(position, all)| *position >= after && all.len() == NODES)
+            digests
+                .into_iter()
+                .find(|(position, all)| *position >= position_min && all.len() == NODES)
         };
 
-        let statuses = self.wait(timeout, |all| common(all).is_some()).await;
-        let (position, digests) = common(&statuses.context("no common digest")?).context("none")?;
+        let statuses =
+            self.wait_for_statuses(timeout, |all| find_common_position(all).is_some()).await;
+        let (position, digests) =
+            find_common_position(&statuses.context("no common digest")?).context("none")?;
         ensure!(
             digests.iter().all(|digest| *digest == digests[0]),
             "digests differ at {position:?}"
@@ -130,7 +141,7 @@ impl Nodes {
     }
 
     /// Describes each node that has exited, with the log line that gives the cause.
-    pub fn exited(&mut self) -> Vec<String> {
+    pub fn describe_exits(&mut self) -> Vec<String> {
         let mut exited = Vec::new();
         for node in 0..NODES {
             let process = self.cluster.process(node);

@@ -121,11 +121,11 @@ impl<'a> Setup<'a> {
     /// Calls a method `count` times.
     pub async fn repeat(&self, count: usize, method: &str, fields: Value) -> Result<()> {
         let call = Call::new(method, fields)?;
-        let full = call.pipeline(count.min(PIPELINE_OPERATIONS_MAX))?;
-        let times = count / full.operations;
-        let rest = count % full.operations;
-        let rest = (rest > 0).then(|| call.pipeline(rest)).transpose()?;
-        self.store(std::iter::repeat_n(full, times).chain(rest)).await.map(drop)
+        let full_pipeline = call.pipeline(count.min(PIPELINE_OPERATIONS_MAX))?;
+        let times = count / full_pipeline.operations;
+        let remainder = count % full_pipeline.operations;
+        let last_pipeline = (remainder > 0).then(|| call.pipeline(remainder)).transpose()?;
+        self.store(std::iter::repeat_n(full_pipeline, times).chain(last_pipeline)).await.map(drop)
     }
 
     /// Calls a method once, and returns its response.
@@ -157,7 +157,7 @@ impl<'a> Setup<'a> {
         }
 
         let options = self.target.options;
-        let first = self.rng.below(self.target.addresses.len());
+        let first_node = self.rng.below(self.target.addresses.len());
         let deadline = Instant::now() + options.phase_duration;
         let requests = &flood.requests;
         let sent = &Cell::new(0);
@@ -171,7 +171,7 @@ impl<'a> Setup<'a> {
             }
         };
 
-        let callers = (first..first + connections).map(|number| async move {
+        let callers = (first_node..first_node + connections).map(|number| async move {
             let mut connection = self.connection(number);
             while should_continue() {
                 let request = &requests[sent.replace(sent.get() + 1) % requests.len()];
@@ -201,7 +201,7 @@ impl<'a> Setup<'a> {
 
     /// Deletes the kind's data, except for shared fixtures.
     pub async fn clean(&self) -> Result<()> {
-        if self.kind.has_keys() {
+        if self.kind.uses_redis_keys() {
             self.run(Commands::line("FLUSHDB")).await?;
         }
 

@@ -113,16 +113,16 @@ impl Report {
             Outcome::Late => counts.late += 1,
             Outcome::Refused(reason) => {
                 counts.rate_limited += usize::from(outcome.is_rate_limited());
-                count(&mut counts.refused, reason);
+                count_reason(&mut counts.refused, reason);
             }
-            Outcome::Lost(reason) => count(&mut counts.lost, reason),
+            Outcome::Lost(reason) => count_reason(&mut counts.lost, reason),
         }
     }
 
     pub fn record_setup_failure(&mut self, kind: &'static str, outcome: Outcome) {
         let counts = self.kinds.entry(kind).or_default();
         match outcome {
-            Outcome::Refused(reason) => count(&mut counts.refused_setup, &reason),
+            Outcome::Refused(reason) => count_reason(&mut counts.refused_setup, &reason),
             _ => counts.late += 1,
         }
     }
@@ -135,8 +135,11 @@ impl Report {
     pub fn record_bystander(&mut self, samples: Samples) {
         for (column, samples) in [samples.revocations, samples.locks].iter().enumerate() {
             for sample in samples {
-                let later = self.periods.partition_point(|period| period.started_at <= sample.due);
-                let Some(period) = self.periods.get(later.saturating_sub(1)) else { continue };
+                let next_period_index =
+                    self.periods.partition_point(|period| period.started_at <= sample.due);
+                let Some(period) = self.periods.get(next_period_index.saturating_sub(1)) else {
+                    continue;
+                };
                 self.bystander.entry(period.name.clone()).or_default()[column].add(sample);
                 self.overall[column].add(sample);
             }
@@ -260,7 +263,7 @@ impl Display for Report {
 }
 
 /// Counts a reason, merging reasons that differ only in their numbers.
-fn count(reasons: &mut BTreeMap<String, usize>, reason: &str) {
+fn count_reason(reasons: &mut BTreeMap<String, usize>, reason: &str) {
     let words = reason.split_whitespace().map(|word| {
         if word.starts_with(|letter: char| letter.is_ascii_digit()) { "N" } else { word }
     });
@@ -275,7 +278,7 @@ fn megabytes(bytes: &[u64]) -> String {
 #[test]
 fn high_revocation_p99_fails_the_run_and_names_the_phase() {
     let started_at = Instant::now();
-    let verdict = |slow: u64| {
+    let evaluate = |slow_calls: u64| {
         let mut report = Report::default();
         for (name, after_s) in [("first", 0), ("second", 90)] {
             let name = name.to_owned();
@@ -296,7 +299,7 @@ fn high_revocation_p99_fails_the_run_and_names_the_phase() {
 
         // One revocation is due each second, so the last, slow ones fall into the second period.
         let revocations = (0..100).map(|second| {
-            let elapsed = if second >= 100 - slow { P99_MAX } else { P99_MAX / 2 };
+            let elapsed = if second >= 100 - slow_calls { P99_MAX } else { P99_MAX / 2 };
             Sample { due: started_at + Duration::from_secs(second), latency: elapsed, error: None }
         });
 
@@ -304,7 +307,7 @@ fn high_revocation_p99_fails_the_run_and_names_the_phase() {
         report.slow_revocations()
     };
 
-    assert_eq!(verdict(1), None);
-    let named = "revocations have a p99 of 250 ms, and were slow during second";
-    assert_eq!(verdict(2).as_deref(), Some(named));
+    assert_eq!(evaluate(1), None);
+    let expected = "revocations have a p99 of 250 ms, and were slow during second";
+    assert_eq!(evaluate(2).as_deref(), Some(expected));
 }

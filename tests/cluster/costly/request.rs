@@ -33,7 +33,7 @@ impl Template {
 
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         let bytes = bytes.into();
-        let offsets = |mark| memchr::memmem::find_iter(&bytes, mark);
+        let offsets = |placeholder| memchr::memmem::find_iter(&bytes, placeholder);
         let placeholders = offsets(UNIQUE_TEXT.as_bytes()).chain(offsets(UNIQUE_BYTES)).collect();
         Self { bytes, placeholders }
     }

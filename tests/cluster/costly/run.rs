@@ -39,18 +39,18 @@ struct Schedule<'a> {
 impl Schedule<'_> {
     /// Returns whether another phase follows, and refills `round` if necessary.
     fn has_next(&mut self) -> bool {
-        let is_once = self.options.duration.is_zero();
-        if self.round.is_empty() && !(is_once && self.rounds > 0) {
+        let is_single_round = self.options.duration.is_zero();
+        if self.round.is_empty() && !(is_single_round && self.rounds > 0) {
             let mut kinds = self.options.kinds.clone();
             self.rng.shuffle(&mut kinds);
             for group in kinds.chunks(KINDS_PER_MIX) {
                 self.round.extend(group.iter().map(|kind| vec![*kind]));
-                self.round.extend((!is_once && group.len() > 1).then(|| group.to_vec()));
+                self.round.extend((!is_single_round && group.len() > 1).then(|| group.to_vec()));
             }
             self.rounds += 1;
         }
 
-        !self.round.is_empty() && (is_once || Instant::now() < self.deadline)
+        !self.round.is_empty() && (is_single_round || Instant::now() < self.deadline)
     }
 
     fn next(&mut self) -> Option<Vec<Kind>> {
@@ -68,7 +68,7 @@ pub async fn run(options: &Options) -> Result<Report> {
 
     // Each iteration starts a new cluster, and uses it until a phase fails or the run ends.
     while schedule.has_next() {
-        let faults = report.borrow().faults().len();
+        let faults_before = report.borrow().faults().len();
         let mut nodes = Nodes::start(options).await?;
         let addresses = nodes.cluster.endpoints();
         let bystander = Bystander::start(addresses.clone(), options).await?;
@@ -78,7 +78,8 @@ pub async fn run(options: &Options) -> Result<Report> {
         let mut is_healthy = true;
         while let Some(kinds) = schedule.next() {
             last_phase = kinds.iter().map(|kind| kind.name).collect::<Vec<_>>().join("+");
-            if let Err(error) = phase(&mut nodes, &target, &last_phase, &kinds, &schedule.rng).await
+            if let Err(error) =
+                run_phase(&mut nodes, &target, &last_phase, &kinds, &schedule.rng).await
             {
                 report.borrow_mut().record_fault(format!("{last_phase}: {error:#}"));
                 is_healthy = false;
@@ -96,14 +97,14 @@ pub async fn run(options: &Options) -> Result<Report> {
             }
         }
 
-        if report.borrow().faults().len() > faults {
+        if report.borrow().faults().len() > faults_before {
             println!("The nodes' logs stay in {}.", nodes.keep_logs()?);
         }
     }
     Ok(report.into_inner().finish(started_at.elapsed()))
 }
 
-async fn phase(
+async fn run_phase(
     nodes: &mut Nodes,
     target: &Target<'_>,
     name: &str,
@@ -113,15 +114,15 @@ async fn phase(
     let setups = kinds.iter().enumerate();
     let setups: Vec<_> =
         setups.map(|(index, kind)| Setup::new(target, *kind, index, rng.split())).collect();
-    observe(nodes, target, name, phase::run(&setups)).await?;
+    measure_period(nodes, target, name, phase::run(&setups)).await?;
 
     let clean = async { try_join_all(setups.iter().map(Setup::clean)).await.map(drop) };
-    observe(nodes, target, CLEANUP_PERIOD_NAME, clean).await.context("while cleaning up")
+    measure_period(nodes, target, CLEANUP_PERIOD_NAME, clean).await.context("while cleaning up")
 }
 
 /// Runs `work` and records its time, memory and disk usage. Then waits until the nodes have caught
 /// up, so that no backlog affects the next phase. Fails if a node exits or hangs.
-async fn observe(
+async fn measure_period(
     nodes: &mut Nodes,
     target: &Target<'_>,
     name: &str,
@@ -133,7 +134,7 @@ async fn observe(
     let mut peak_bytes = [0; NODES];
 
     let node_exit = async {
-        while nodes.exited().is_empty() {
+        while nodes.describe_exits().is_empty() {
             nodes.update_memory_peaks(&mut peak_bytes);
             sleep(Duration::from_millis(100)).await;
         }
@@ -144,7 +145,7 @@ async fn observe(
     };
 
     // If a node has exited, it will never catch up, so wait only briefly.
-    let settled = nodes
+    let catch_up_result = nodes
         .wait_for_catch_up(if work_result.is_some() {
             response_timeout
         } else {
@@ -160,7 +161,7 @@ async fn observe(
         cpu: nodes.cluster.cpu_time().saturating_sub(cpu_before),
         peak_bytes: peak_bytes.into(),
         disk_bytes: nodes.cluster.disk_bytes()?,
-        term: settled.as_ref().ok().map(|(_, term)| *term),
+        term: catch_up_result.as_ref().ok().map(|(_, term)| *term),
     };
     if name != CLEANUP_PERIOD_NAME {
         println!("{period}");
@@ -174,9 +175,9 @@ async fn observe(
         ));
     }
 
-    match &nodes.exited()[..] {
-        [] => settled.map(drop).context("the nodes are stuck"),
-        ended => bail!("{}", ended.join("; ")),
+    match &nodes.describe_exits()[..] {
+        [] => catch_up_result.map(drop).context("the nodes are stuck"),
+        exits => bail!("{}", exits.join("; ")),
     }
 }
 
@@ -192,13 +193,13 @@ async fn check_restart(
         nodes.compare_digests(timeout).await?;
     }
 
-    let started = match nodes.restart(timeout).await {
+    let restart_result = match nodes.restart(timeout).await {
         Ok(()) => nodes.compare_digests(timeout).await,
         failed => failed,
     };
 
-    match &nodes.exited()[..] {
-        [] => started.context("the nodes don't start again"),
-        ended => bail!("at the next start, {}", ended.join("; ")),
+    match &nodes.describe_exits()[..] {
+        [] => restart_result.context("the nodes don't start again"),
+        exits => bail!("at the next start, {}", exits.join("; ")),
     }
 }

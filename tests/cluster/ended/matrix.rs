@@ -53,10 +53,10 @@ pub async fn check_matrix_with_local_checks(binary: PathBuf) -> Result<()> {
     .await?;
     node.add_unreachable_learner().await?;
 
-    let cells = pairs.iter_mut().map(async |pair| {
+    let checks = pairs.iter_mut().map(async |pair| {
         let method = pair.method;
         let started_at = Instant::now();
-        pair.victim.end(&node, method).await?;
+        pair.victim.end_access(&node, method).await?;
         let has_waited = started_at.elapsed() >= Duration::from_millis(1_100);
         ensure!(
             has_waited || matches!(method, EndMethod::DeleteKey | EndMethod::Flush),
@@ -67,7 +67,7 @@ pub async fn check_matrix_with_local_checks(binary: PathBuf) -> Result<()> {
         pair.find_mismatches(&node, Event::LateWrite).await
     });
 
-    let mismatches = try_join_all(cells).await?.concat();
+    let mismatches = try_join_all(checks).await?.concat();
     ensure!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     Ok(())
 }
@@ -118,7 +118,10 @@ impl UserPair {
 
     async fn end(&mut self, node: &Node) -> Result<()> {
         self.ended_at = Instant::now();
-        self.victim.end(node, self.method).await.with_context(|| format!("{:?}", self.method))?;
+        self.victim
+            .end_access(node, self.method)
+            .await
+            .with_context(|| format!("{:?}", self.method))?;
         self.replace_bystander(node).await
     }
 
@@ -166,11 +169,17 @@ impl UserPair {
         for access_kind in ended.into_iter().filter(|_| event.has_late_writes()) {
             let works = self.victim.write_late(node, access_kind).await?;
             // Released binaries block writes to an ended Redis session only briefly.
-            let is_open = (event, access_kind) == (Event::Upgrade, AccessKind::RedisSession)
+            let has_block_expired = (event, access_kind)
+                == (Event::Upgrade, AccessKind::RedisSession)
                 && self.ended_at.elapsed() >= Duration::from_millis(KEY_ENDED_REUSED.0);
-            let may_return = is_open
+            let may_be_revived = has_block_expired
                 || method.ends(access_kind) && access_kind.is_revived_by_late_write(method, event);
-            compare("after a late write, the victim's", access_kind, works && !may_return, false);
+            compare(
+                "after a late write, the victim's",
+                access_kind,
+                works && !may_be_revived,
+                false,
+            );
         }
 
         // Check the bystander's access, unless the bystander logged in after the restored backup
@@ -185,7 +194,7 @@ impl UserPair {
     }
 
     /// Suspends and resumes the victim's family, subject, client and tenant.
-    async fn resume(&self, node: &Node) -> Result<()> {
+    async fn suspend_and_resume(&self, node: &Node) -> Result<()> {
         let store = self.victim.store(node)?;
         let name = &self.victim.name;
         for target in [
@@ -208,17 +217,18 @@ impl UserPair {
         let victim_token = opaque_token()?;
         let bystander_token = opaque_token()?;
         let now = node.time_in(Duration::ZERO).0;
-        let before = now - 600_000;
-        let after = now + 60_000;
+        let before_revocation = now - 600_000;
+        let after_revocation = now + 60_000;
 
         // If the method revoked all users, only a token that was issued later can be active.
-        let issued_at = if method.affects_all_users() { after } else { before };
+        let issued_at =
+            if method.affects_all_users() { after_revocation } else { before_revocation };
         self.bystander.import(node, &bystander_token, issued_at).await?;
 
         if method == EndMethod::RevokeToken {
             store.revoke_token(&victim_token, &*self.victim.name, CALL_TIMEOUT).await?;
         }
-        let imported = self.victim.import(node, &victim_token, before).await;
+        let imported = self.victim.import(node, &victim_token, before_revocation).await;
         let is_suspended = matches!(method, EndMethod::SuspendSubject | EndMethod::SuspendClient);
         ensure!(imported.is_err() == is_suspended, "{method:?}: {imported:?}");
 
@@ -247,7 +257,7 @@ impl UserPair {
 
 async fn trigger_event(node: &mut Node, pairs: &[UserPair], event: Event) -> Result<()> {
     let backup = node.file("backup");
-    let old = node.data.clone();
+    let old_data_dir = node.data.clone();
     match event {
         Event::LateWrite => {}
         Event::Restart => node.start().await?,
@@ -274,7 +284,7 @@ async fn trigger_event(node: &mut Node, pairs: &[UserPair], event: Event) -> Res
             try_join_all(pairs.iter().map(|pair| pair.restore_tenant(node))).await?;
         }
         Event::Recover => {
-            node.replace_directory(&["recover"], &old).await?;
+            node.replace_directory(&["recover"], &old_data_dir).await?;
             node.start().await?;
         }
         Event::Erasure => {
@@ -283,7 +293,9 @@ async fn trigger_event(node: &mut Node, pairs: &[UserPair], event: Event) -> Res
                 admin.erase_subject(&victim.tenant, &victim.name, CALL_TIMEOUT).await?;
             }
         }
-        Event::Resume => drop(try_join_all(pairs.iter().map(|pair| pair.resume(node))).await?),
+        Event::Resume => {
+            drop(try_join_all(pairs.iter().map(|pair| pair.suspend_and_resume(node))).await?)
+        }
         Event::ClockSetBack | Event::ClockWasWrong => {
             if event == Event::ClockSetBack {
                 advance_clock(node, CLOCK_JUMP).await?;
@@ -292,8 +304,8 @@ async fn trigger_event(node: &mut Node, pairs: &[UserPair], event: Event) -> Res
             node.clock_offset = Duration::ZERO;
             advance_clock(node, Duration::ZERO).await?;
 
-            let again = node.client().admin().status(CALL_TIMEOUT).await?.clock_jump;
-            ensure!(again.0 == 0, "the restart has repeated the jump: {again:?}");
+            let clock_jump = node.client().admin().status(CALL_TIMEOUT).await?.clock_jump;
+            ensure!(clock_jump.0 == 0, "the restart has repeated the jump: {clock_jump:?}");
         }
         Event::Import => drop(try_join_all(pairs.iter().map(|pair| pair.import(node))).await?),
         Event::Upgrade => node.upgrade().await?,

@@ -20,7 +20,7 @@ const SHORT_LIFETIME: Duration = Duration::from_secs(1);
 
 impl User {
     /// Revokes, suspends, deletes or expires the user's access, as `method` specifies.
-    pub async fn end(&mut self, node: &Node, method: EndMethod) -> Result<()> {
+    pub async fn end_access(&mut self, node: &Node, method: EndMethod) -> Result<()> {
         let store = self.store(node)?;
         let admin = node.client().admin();
         let name = &*self.name.clone();
@@ -127,21 +127,21 @@ impl User {
     async fn reuse(&mut self, node: &Node) -> Result<()> {
         let store = self.store(node)?;
         let context = RotateContext::new(&*self.name);
-        let native = async || store.rotate(&self.token, context.clone(), CALL_TIMEOUT).await;
-        let opaque = async |next| {
+        let rotate_native = async || store.rotate(&self.token, context.clone(), CALL_TIMEOUT).await;
+        let rotate_opaque = async |next| {
             store.rotate_opaque(&self.opaque, &next, context.clone(), CALL_TIMEOUT).await
         };
 
-        let (Rotation::Rotated(new), OpaqueRotation::Rotated(new_opaque)) =
-            (native().await?, opaque(opaque_token()?).await?)
+        let (Rotation::Rotated(new_native), OpaqueRotation::Rotated(new_opaque)) =
+            (rotate_native().await?, rotate_opaque(opaque_token()?).await?)
         else {
             bail!("the tokens don't refresh");
         };
 
         // The families have no grace, so the second rotation with the same token is a reuse.
-        native().await?;
-        opaque(opaque_token()?).await?;
-        (self.token, self.opaque) = (new.token, new_opaque.token);
+        rotate_native().await?;
+        rotate_opaque(opaque_token()?).await?;
+        (self.token, self.opaque) = (new_native.token, new_opaque.token);
         Ok(())
     }
 
@@ -166,9 +166,11 @@ impl User {
 
         let (identity, client) = self.without_credentials(node).await?;
         (self.key, self.secret) = (ApiKey::random(&OsEntropy)?, OauthSecret::random(&OsEntropy)?);
-        let end = || Some(node.time_in(SHORT_LIFETIME));
-        admin.set_identity(&identity, Some((&self.key, end())), CALL_TIMEOUT).await?;
-        admin.set_oauth_client(&client, Some((self.secret.hash(), end())), CALL_TIMEOUT).await?;
+        let expires_at = || Some(node.time_in(SHORT_LIFETIME));
+        admin.set_identity(&identity, Some((&self.key, expires_at())), CALL_TIMEOUT).await?;
+        admin
+            .set_oauth_client(&client, Some((self.secret.hash(), expires_at())), CALL_TIMEOUT)
+            .await?;
 
         let logins = [AccessKind::Session, AccessKind::RefreshToken, AccessKind::OpaqueToken];
         self.wait_for_expiry(

@@ -81,12 +81,12 @@ impl Node {
         })
         .await?;
 
-        let known = admin
+        let existing = admin
             .identities(CALL_TIMEOUT)
             .await?
             .into_iter()
             .find(|identity| identity.name == "root");
-        let mut root = known.unwrap_or(Identity::new("root"));
+        let mut root = existing.unwrap_or(Identity::new("root"));
         for role in [Role::AuthServer, Role::ResourceServer, Role::Backup, Role::Operator] {
             root.grant(role, None);
         }
@@ -113,14 +113,15 @@ impl Node {
         let clock = self.file("clock");
         std::fs::write(&clock, self.clock_offset.as_millis().to_string())?;
         // Released binaries don't support `prefix=` in `--redis-subjects`.
-        let sessions = if self.binary == binary()? { "prefix=sess: userId" } else { "userId" };
+        let redis_subjects =
+            if self.binary == binary()? { "prefix=sess: userId" } else { "userId" };
         let flags = [
             ["--data-dir", path_str(&self.data)],
             ["--client-listen", &self.endpoint],
             ["--peer-listen", &self.peer],
             ["--log-segment-bytes", "4194304"],
             ["--chaos-clock-offset-file", path_str(&clock)],
-            ["--redis-subjects", sessions],
+            ["--redis-subjects", redis_subjects],
             ["--access-control", if has_access_control { "true" } else { "false" }],
         ];
 
@@ -193,9 +194,9 @@ impl Node {
     pub async fn replace_directory(&mut self, args: &[&str], from: &Path) -> Result<Value> {
         self.kill().await?;
         self.data = self.file("new");
-        let new = ["--data-dir", path_str(&self.data), path_str(from)];
+        let path_args = ["--data-dir", path_str(&self.data), path_str(from)];
         let addresses = ["--peer-address", &self.peer, "--client-address", &self.endpoint];
-        self.run(&[args, &new, &addresses].concat()).await
+        self.run(&[args, &path_args, &addresses].concat()).await
     }
 
     /// Runs the node's binary and parses its JSON output.
@@ -215,21 +216,22 @@ impl Node {
         self.binary = binary()?;
         self.start().await?;
         let admin = self.client().admin();
-        let has_risen = async || Ok(admin.status(CALL_TIMEOUT).await?.level == Level::KNOWN.0);
-        wait_until("the level rises", has_risen).await
+        let is_at_current_level =
+            async || Ok(admin.status(CALL_TIMEOUT).await?.level == Level::KNOWN.0);
+        wait_until("the level rises", is_at_current_level).await
     }
 
     /// Sends an HTTP request with a JSON or form body, and returns the status code.
     pub async fn http(&self, request: &str, bearer: &str, body: &str) -> Result<u16> {
         let mut stream = TcpStream::connect(&self.endpoint).await?;
-        let form = if body.starts_with('{') { "json" } else { "x-www-form-urlencoded" };
+        let media_subtype = if body.starts_with('{') { "json" } else { "x-www-form-urlencoded" };
         let bearer = match bearer {
             "" => String::new(),
             key => format!("Authorization: Bearer {key}\r\n"),
         };
         let request = format!(
             "{request} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n{bearer}\
-             Content-Type: application/{form}\r\nContent-Length: {}\r\n\r\n{body}",
+             Content-Type: application/{media_subtype}\r\nContent-Length: {}\r\n\r\n{body}",
             self.endpoint,
             body.len()
         );

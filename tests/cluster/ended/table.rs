@@ -227,7 +227,7 @@ macro_rules! row_kinds {
 kinds::every_kind!(row_kinds);
 
 /// How a row kind affects access.
-enum Role {
+enum RowRole {
     /// The row stores or refers to these kinds of access.
     Grants(&'static [AccessKind]),
     /// The row records that one of these methods has ended access.
@@ -238,15 +238,15 @@ enum Role {
 
 /// Classifies a row kind. The match is exhaustive on purpose: if a new kind grants or ends access,
 /// give it an [`AccessKind`] or an [`EndMethod`].
-fn role(kind: RowKind) -> Role {
+fn role(kind: RowKind) -> RowRole {
     use RowKind as Row;
     use {AccessKind::*, EndMethod::*};
     match kind {
-        Row::tenant => Role::Grants(&[NewLogin]),
-        Row::family | Row::ancestor => Role::Grants(&[RefreshToken, OpaqueToken]),
-        Row::session => Role::Grants(&[Session]),
-        Row::tracked => Role::Grants(&[AccessToken]),
-        Row::record => Role::Grants(&[
+        Row::tenant => RowRole::Grants(&[NewLogin]),
+        Row::family | Row::ancestor => RowRole::Grants(&[RefreshToken, OpaqueToken]),
+        Row::session => RowRole::Grants(&[Session]),
+        Row::tracked => RowRole::Grants(&[AccessToken]),
+        Row::record => RowRole::Grants(&[
             Code,
             ReferenceToken,
             PythonSession,
@@ -257,22 +257,24 @@ fn role(kind: RowKind) -> Role {
             BetterAuthSession,
             LastingRecord,
         ]),
-        Row::redis_key | Row::redis_page => Role::Grants(&[RedisSession]),
-        Row::identity => Role::Grants(&[ApiKey]),
-        Row::oauth_client => Role::Grants(&[ClientSecret]),
-        Row::stream => Role::Grants(&[Stream]),
-        Row::cutoff => Role::KeepsEnded(&[RevokeSubject, RevokeClient, RevokeDevice, RevokeTenant]),
-        Row::grant_cut => Role::KeepsEnded(&[RevokeGrant, ReplayCode]),
-        Row::predicate | Row::revocation => Role::KeepsEnded(&[RevokeAddress]),
-        Row::reauthentication => Role::KeepsEnded(&[Reauthenticate]),
-        Row::suspension => Role::KeepsEnded(&[SuspendSubject, SuspendClient]),
-        Row::denied => Role::KeepsEnded(&[DenyJti]),
-        Row::erased => Role::KeepsEnded(&[Erase]),
-        Row::record_cut => Role::KeepsEnded(&[DeleteByIndex]),
-        Row::redis_ended => Role::KeepsEnded(&[RevokeSubject, Erase]),
-        Row::unknown_tokens => Role::KeepsEnded(&[RevokeToken]),
-        Row::deleted_tenant => Role::KeepsEnded(&[RevokeTenant]),
-        Row::redis_flush => Role::KeepsEnded(&[Flush]),
+        Row::redis_key | Row::redis_page => RowRole::Grants(&[RedisSession]),
+        Row::identity => RowRole::Grants(&[ApiKey]),
+        Row::oauth_client => RowRole::Grants(&[ClientSecret]),
+        Row::stream => RowRole::Grants(&[Stream]),
+        Row::cutoff => {
+            RowRole::KeepsEnded(&[RevokeSubject, RevokeClient, RevokeDevice, RevokeTenant])
+        }
+        Row::grant_cut => RowRole::KeepsEnded(&[RevokeGrant, ReplayCode]),
+        Row::predicate | Row::revocation => RowRole::KeepsEnded(&[RevokeAddress]),
+        Row::reauthentication => RowRole::KeepsEnded(&[Reauthenticate]),
+        Row::suspension => RowRole::KeepsEnded(&[SuspendSubject, SuspendClient]),
+        Row::denied => RowRole::KeepsEnded(&[DenyJti]),
+        Row::erased => RowRole::KeepsEnded(&[Erase]),
+        Row::record_cut => RowRole::KeepsEnded(&[DeleteByIndex]),
+        Row::redis_ended => RowRole::KeepsEnded(&[RevokeSubject, Erase]),
+        Row::unknown_tokens => RowRole::KeepsEnded(&[RevokeToken]),
+        Row::deleted_tenant => RowRole::KeepsEnded(&[RevokeTenant]),
+        Row::redis_flush => RowRole::KeepsEnded(&[Flush]),
         Row::level
         | Row::local_checks
         | Row::tenant_keys
@@ -305,7 +307,7 @@ fn role(kind: RowKind) -> Role {
         | Row::exchange
         | Row::exchange_index
         | Row::device_session
-        | Row::replaced_cutoff => Role::Neither,
+        | Row::replaced_cutoff => RowRole::Neither,
     }
 }
 
@@ -314,13 +316,13 @@ fn manual_lists_an_end_method_for_every_kind_of_access() {
     let mut granted = Vec::new();
     for role in ROW_KINDS.iter().copied().map(role) {
         match role {
-            Role::Grants(access_kinds) => granted.extend(access_kinds),
-            Role::KeepsEnded(methods) => {
+            RowRole::Grants(access_kinds) => granted.extend(access_kinds),
+            RowRole::KeepsEnded(methods) => {
                 assert!(methods.iter().all(|method| {
                     AccessKind::ALL.iter().any(|access_kind| method.ends(*access_kind))
                 }));
             }
-            Role::Neither => {}
+            RowRole::Neither => {}
         }
     }
 

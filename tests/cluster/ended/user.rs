@@ -35,7 +35,7 @@ pub struct User {
     pub opaque_family: FamilyId,
     pub opaque: OpaqueToken,
     /// The position at which the user's access token was issued.
-    issued: Position,
+    access_position: Position,
     pub access_expires_at: UnixMs,
     pub records: Vec<Record>,
     pub key: ApiKey,
@@ -67,18 +67,19 @@ impl User {
         let store = node.client().tenant(tenant)?;
         let session = NewSession::new(name, name).device(name).attribute("ip", address);
         let session = store.create_session(session.lifetime(lifetime).idle(lifetime), CALL_TIMEOUT);
-        let authenticated = session.await?.position;
+        let origin = session.await?.position;
 
         // Create an opaque and a native family. The native one consumes an authorization code.
         let code = NewRecord::new("exchanged", digest(name)).grant(name).lifetime(LIFETIME);
         store.put_record(code, CALL_TIMEOUT).await?;
-        let new = NewFamily::new(name, name).device(name).session(name).grant(name).ip(address);
-        let new = new.lifetime(lifetime).idle(lifetime).grace(Duration::ZERO);
-        let new = new.authenticated_at(authenticated);
+        let new_family =
+            NewFamily::new(name, name).device(name).session(name).grant(name).ip(address);
+        let new_family = new_family.lifetime(lifetime).idle(lifetime).grace(Duration::ZERO);
+        let new_family = new_family.authenticated_at(origin);
         let opaque =
-            store.create_opaque_family(new.clone(), &opaque_token()?, CALL_TIMEOUT).await?;
+            store.create_opaque_family(new_family.clone(), &opaque_token()?, CALL_TIMEOUT).await?;
         let code = Consumption::new("exchanged", digest(name));
-        let native = store.create_family(new.code(code), CALL_TIMEOUT).await?;
+        let native = store.create_family(new_family.code(code), CALL_TIMEOUT).await?;
 
         let mut user = Self {
             tenant: tenant.to_owned(),
@@ -89,7 +90,7 @@ impl User {
             token: native.token,
             opaque_family: opaque.family,
             opaque: opaque.token,
-            issued: native.position,
+            access_position: native.position,
             access_expires_at: node.time_in(LIFETIME),
             records: Vec::new(),
             key: ApiKey::random(&OsEntropy)?,
@@ -101,12 +102,12 @@ impl User {
             user.records.extend(record);
         }
         ensure!(user.save_in_redis(node).await?, "Redis has refused a session");
-        user.register(node).await?;
+        user.create_credentials(node).await?;
         Ok(user)
     }
 
     /// Creates an API key, an OAuth client secret and a Shared Signals stream for the user.
-    async fn register(&self, node: &Node) -> Result<()> {
+    async fn create_credentials(&self, node: &Node) -> Result<()> {
         let admin = node.client().admin();
         let mut identity = Identity::new(self.identity());
         identity.grant(Role::ResourceServer, Some(self.store(node)?.id().clone()));
@@ -189,7 +190,7 @@ impl User {
                     session: name,
                     jti: name,
                     family: Some(self.family),
-                    position: Some(self.issued),
+                    position: Some(self.access_position),
                     ..Claims::default()
                 }];
                 let read =

@@ -32,7 +32,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 /// An operation on a key that contains a number, as the linearizability checker sees it.
 #[derive(Debug, Clone, Serialize)]
 #[serde(tag = "do")]
-enum Key {
+enum KeyOperation {
     /// `SET`, with `PX` if the key expires.
     Set { value: i64, expires: bool },
     /// `GET`, with the returned value.
@@ -64,7 +64,7 @@ const COMPARE_AND_SWAP: &str = "MULTI|SET K V KEEPTTL|EXEC";
 /// The modelled state of a key: its value and whether it expires.
 type KeyState = Option<(i64, bool)>;
 
-impl Operation for Key {
+impl Operation for KeyOperation {
     type Object = KeyState;
 
     fn apply(&self, state: &KeyState) -> Vec<KeyState> {
@@ -92,7 +92,7 @@ impl Operation for Key {
     }
 }
 
-impl fmt::Display for Key {
+impl fmt::Display for KeyOperation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self:?}")
     }
@@ -198,8 +198,9 @@ async fn exchange(
                 socket.read_line(&mut line).await?;
             }
             // An array header is followed by its elements.
-            let list = line.strip_prefix('*').and_then(|count| count.trim_end().parse().ok());
-            pending_replies = pending_replies - 1 + list.unwrap_or(0);
+            let element_count =
+                line.strip_prefix('*').and_then(|count| count.trim_end().parse().ok());
+            pending_replies = pending_replies - 1 + element_count.unwrap_or(0);
         }
         std::io::Result::Ok(line)
     };
@@ -233,9 +234,9 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     }
 
     let node = callers.initial_voters()[0];
-    let used = &callers.control.nodes_in_use;
+    let nodes_in_use = &callers.control.nodes_in_use;
     // Keep the node from being removed during the expiry check. No workload has this index.
-    used.borrow_mut().insert(OBJECT_KINDS, BTreeSet::from([node]));
+    nodes_in_use.borrow_mut().insert(OBJECT_KINDS, BTreeSet::from([node]));
     let mut connection = Connection::new(node);
     let started_at = now();
     let set_with_ttl = format!("SET K V PX {}", LIFETIME.as_millis());
@@ -244,7 +245,7 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         Ok(connection.run_with_retries("GET K", "short", 0).await?.is_some())
     })
     .await?;
-    used.borrow_mut().remove(&OBJECT_KINDS);
+    nodes_in_use.borrow_mut().remove(&OBJECT_KINDS);
 
     for round in 0.. {
         callers.control.add_operations(run_round(callers, round).await?);
@@ -263,7 +264,7 @@ pub async fn verify(callers: &Callers) -> Result<()> {
 async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
     let key = &format!("key-{round}");
     let [set, increment, get] = COMMAND_TEMPLATES[round % COMMAND_TEMPLATES.len()];
-    let recording = &Recording::<Key>::default();
+    let recording = &Recording::<KeyOperation>::default();
     let values = &AtomicI64::new(1);
 
     let caller = |node: usize| async move {
@@ -277,26 +278,28 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
             // Values are 1,000 apart, so that increments of one value never reach another.
             let value = values.fetch_add(1, Ordering::Relaxed) * 1_000;
             let ttl_ms = choose(|rng| rng.random_range(1..3_000));
-            let expires = if set.starts_with("HSET") {
+            let set_with_ttl = if set.starts_with("HSET") {
                 format!("HSETEX K PX {ttl_ms} FIELDS 1 number V")
             } else {
                 format!("SET K V PX {ttl_ms}")
             };
             let (request, mut commands) = match choose(|rng| rng.random_range(0..10)) {
-                1 if set.contains("SET") => (Key::Set { value, expires: true }, &*expires),
-                0 | 1 => (Key::Set { value, expires: false }, set),
-                2..6 => (Key::Incr { answer: None }, increment),
-                _ => (Key::Get { answer: None }, get),
+                1 if set.contains("SET") => {
+                    (KeyOperation::Set { value, expires: true }, &*set_with_ttl)
+                }
+                0 | 1 => (KeyOperation::Set { value, expires: false }, set),
+                2..6 => (KeyOperation::Incr { answer: None }, increment),
+                _ => (KeyOperation::Get { answer: None }, get),
             };
 
             let invoked = recording.invoke();
             let mut value = value;
             // An optimistic increment reads the key under `WATCH`, and then writes the next value.
             if commands.starts_with("WATCH") {
-                let Outcome::Answered(seen) = connection.run(commands, key, value).await? else {
+                let Outcome::Answered(current) = connection.run(commands, key, value).await? else {
                     continue;
                 };
-                value = seen.map_or(Ok(0), |seen| seen.parse::<i64>())? + 1;
+                value = current.map_or(Ok(0), |current| current.parse::<i64>())? + 1;
                 commands = COMPARE_AND_SWAP;
             }
 
@@ -305,15 +308,15 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
                 Outcome::Answered(None) if commands == COMPARE_AND_SWAP => {}
                 Outcome::Answered(reply) => {
                     let number = || reply.map(|text| text.parse::<i64>()).transpose();
-                    let seen = match request {
-                        Key::Set { .. } => request,
-                        Key::Get { .. } => Key::Get { answer: number()? },
-                        Key::Incr { .. } if commands == COMPARE_AND_SWAP => {
-                            Key::Incr { answer: Some(value) }
+                    let operation = match request {
+                        KeyOperation::Set { .. } => request,
+                        KeyOperation::Get { .. } => KeyOperation::Get { answer: number()? },
+                        KeyOperation::Incr { .. } if commands == COMPARE_AND_SWAP => {
+                            KeyOperation::Incr { answer: Some(value) }
                         }
-                        Key::Incr { .. } => Key::Incr { answer: number()? },
+                        KeyOperation::Incr { .. } => KeyOperation::Incr { answer: number()? },
                     };
-                    recording.record_completed(node, invoked, seen);
+                    recording.record_completed(node, invoked, operation);
                 }
                 Outcome::Unknown => recording.record_unknown(node, invoked, &request),
                 Outcome::NotExecuted => {}

@@ -52,23 +52,25 @@ async fn check_delayed_refresh(
     tenant: &Tenant,
     node: usize,
     delay: FaultRequest,
-    sibling_is_first: bool,
+    other_caller_rotates_first: bool,
 ) -> Result<()> {
     let context = || RotateContext::new("web");
     let new = NewFamily::new("dave", "web").grace(GRACE);
     let first = tenant.create_family(new, CALL_TIMEOUT).await?.token;
     let mut connection = connect(node).await?;
-    let mut logout = connect(node).await?;
+    let mut logout_connection = connect(node).await?;
 
     callers.control.request(delay).await;
     let is_frozen = matches!(delay, FaultRequest::Freeze(_));
     if is_frozen {
         let body = json!({ "tenant": TENANT, "subject": "dave" });
-        logout.write_all(post("RevocationService/RevokeWhere", GRACE, &body).as_bytes()).await?;
+        logout_connection
+            .write_all(post("RevocationService/RevokeWhere", GRACE, &body).as_bytes())
+            .await?;
     }
     connection.write_all(raw_refresh_request(&first).as_bytes()).await?;
 
-    if sibling_is_first {
+    if other_caller_rotates_first {
         rotate(tenant, &first, context()).await?;
     }
     let mut token = rotate(tenant, &first, context().request_id(REQUEST_ID)).await?;
@@ -84,7 +86,7 @@ async fn check_delayed_refresh(
     ensure!(response.contains("HTTP/1.1"), "after {delay:?}, the duplicate got no response");
     ensure!(!response.contains("jrt_"), "after {delay:?}, the duplicate got a token");
     if is_frozen {
-        timeout(CALL_TIMEOUT, logout.read_to_end(&mut Vec::new())).await??;
+        timeout(CALL_TIMEOUT, logout_connection.read_to_end(&mut Vec::new())).await??;
     }
 
     let last = tenant.rotate(&token, context(), CALL_TIMEOUT).await?;

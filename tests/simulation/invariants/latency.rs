@@ -49,10 +49,10 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         for _ in 0..SAMPLE_COUNT {
             let started_at = now();
             tenant.put_record(NewRecord::new("timed", digest("timed")), CALL_TIMEOUT).await?;
-            let written = now();
+            let written_at = now();
             tenant.position(CALL_TIMEOUT).await?;
-            writes.push(written - started_at);
-            reads.push(now() - written);
+            writes.push(written_at - started_at);
+            reads.push(now() - written_at);
         }
 
         let limit =

@@ -17,28 +17,28 @@ const CHANGES: usize = 60;
 pub async fn verify(callers: &Callers) -> Result<()> {
     let tenant = callers.tenant()?;
     let numbered_key = |label: &str, nth: usize| digest(format!("listed-{label}-{nth}"));
-    let mut records: BTreeMap<KeyDigest, BTreeSet<KeyDigest>> = BTreeMap::new();
+    let mut model: BTreeMap<KeyDigest, BTreeSet<KeyDigest>> = BTreeMap::new();
 
     for nth in 0..CHANGES {
         // Delete a random record, or rewrite it with random index keys.
         let key = numbered_key("record", choose(|rng| rng.random_range(0..RECORDS)));
         if choose(|rng| rng.random_bool(0.3)) {
             tenant.delete_record("listed", key, None, CALL_TIMEOUT).await?;
-            records.remove(&key);
+            model.remove(&key);
         } else {
             let chosen = (0..INDEX_KEYS).filter(|_| choose(|rng| rng.random_bool(0.5)));
             let index: BTreeSet<_> = chosen.map(|nth| numbered_key("index", nth)).collect();
             let new = NewRecord::new("listed", key);
             let new = index.iter().fold(new, |new, key| new.index_key(*key));
             tenant.put_record(new, CALL_TIMEOUT).await?;
-            records.insert(key, index);
+            model.insert(key, index);
         }
 
         // Compare one listing with the model.
         let queried = numbered_key("index", nth % INDEX_KEYS);
         let page = tenant.find_records("listed", queried, None, 100, CALL_TIMEOUT).await?;
         let found: BTreeSet<_> = page.value.records.iter().map(|record| record.key).collect();
-        let expected = records.iter().filter(|(_, index)| index.contains(&queried));
+        let expected = model.iter().filter(|(_, index)| index.contains(&queried));
         let expected: BTreeSet<_> = expected.map(|(key, _)| *key).collect();
         ensure!(found == expected, "after {nth} changes: listed {found:?}, not {expected:?}");
     }

@@ -29,7 +29,7 @@ pub fn recovery_timeout(timing: Timing) -> Duration {
 
 /// Retries a write through all `tenants` concurrently, and returns the time until the first
 /// success. Fails if that exceeds `timeout`.
-async fn write(tenants: &[Tenant], timeout: Duration) -> Result<Duration> {
+async fn time_first_write(tenants: &[Tenant], timeout: Duration) -> Result<Duration> {
     let started_at = now();
     let attempts = tenants.iter().map(|tenant| {
         async move {
@@ -61,13 +61,14 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     callers.control.request(FaultRequest::HealAll).await;
     let nodes = callers.initial_voters();
     let after_faults =
-        write(&tenants(callers, &nodes)?, recovery_timeout(callers.cluster.timing)).await?;
+        time_first_write(&tenants(callers, &nodes)?, recovery_timeout(callers.cluster.timing))
+            .await?;
 
     // Without the leader, the remaining nodes must elect another one in time.
     let (leader, _) = callers.leader_status().await?;
     callers.control.request(FaultRequest::Isolate(leader)).await;
     let others: Vec<usize> = nodes.into_iter().filter(|node| *node != leader).collect();
-    let without_leader = write(&tenants(callers, &others)?, timeout).await?;
+    let without_leader = time_first_write(&tenants(callers, &others)?, timeout).await?;
 
     println!("writes after {after_faults:?}, and {without_leader:?} without the leader");
     callers.control.request(FaultRequest::HealAll).await;

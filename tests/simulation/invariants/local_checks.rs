@@ -33,7 +33,7 @@ const LOCAL_RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The fault that hits a follower just before logins are revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FollowerFault {
-    CutOff,
+    Partitioned,
     Frozen,
     /// The follower is partitioned, and doesn't learn that local checks have been disabled.
     TurnedOff,
@@ -52,10 +52,10 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     let mut users = Users { callers, nodes: callers.clients.clone(), logins: Cell::new(0) };
     users.enable().await?;
 
-    let ending = try_join_all((0..USERS).map(|_| users.log_in_and_out()));
+    let user_tasks = try_join_all((0..USERS).map(|_| users.log_in_and_out()));
     tokio::select! {
         biased;
-        done = try_join(ending, callers.change_members()) => drop(done?),
+        done = try_join(user_tasks, callers.change_members()) => drop(done?),
         () = users.change_setting() => {}
     }
 
@@ -66,7 +66,7 @@ pub async fn verify(callers: &Callers) -> Result<()> {
 
     for fault in [
         FollowerFault::Frozen,
-        FollowerFault::CutOff,
+        FollowerFault::Partitioned,
         FollowerFault::TurnedOff,
         FollowerFault::Removed,
     ] {
@@ -183,13 +183,14 @@ impl Users<'_> {
         // Heal the fault during the checks, so that a frozen follower resumes with checks queued.
         let revokers = self.revokers(Some(node));
         let timeout = if is_frozen { CHECK_TIMEOUT } else { short_timeout };
-        let ends = logins.iter().map(|login| login.end_and_check(&revokers, &self.nodes, timeout));
+        let revocations =
+            logins.iter().map(|login| login.end_and_check(&revokers, &self.nodes, timeout));
         let healing = async {
             sleep_random(1_400..1_800).await;
             control.request(FaultRequest::HealAll).await;
             Ok(())
         };
-        let (responses, ()) = try_join(try_join_all(ends), healing).await?;
+        let (responses, ()) = try_join(try_join_all(revocations), healing).await?;
         control.add_operations(responses.iter().sum());
         Ok(())
     }

@@ -15,7 +15,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn verify(callers: &Callers) -> Result<()> {
     let nodes = callers.initial_voters();
-    let mut reported: BTreeMap<Position, BTreeMap<usize, String>> = BTreeMap::new();
+    let mut digests_by_position: BTreeMap<Position, BTreeMap<usize, String>> = BTreeMap::new();
     let deadline = now() + CONVERGENCE_TIMEOUT;
     let start_position = callers.leader_status().await?.1.position;
 
@@ -23,22 +23,22 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         for node in &nodes {
             let status = callers.clients[node - 1].admin().status(Duration::from_secs(1)).await;
             for (position, digest) in status.map(|status| status.digests).unwrap_or_default() {
-                reported.entry(position).or_default().insert(*node, digest);
+                digests_by_position.entry(position).or_default().insert(*node, digest);
             }
         }
 
-        for (position, digests) in &reported {
+        for (position, digests) in &digests_by_position {
             let equal = digests.values().all(|digest| Some(digest) == digests.values().next());
             ensure!(equal, "the replicas differ at {position}: {digests:?}");
         }
 
-        let has_converged = reported
+        let has_converged = digests_by_position
             .iter()
             .any(|(position, digests)| *position > start_position && digests.len() == nodes.len());
         if has_converged {
             return Ok(());
         }
-        ensure!(now() < deadline, "the nodes have no position in common: {reported:?}");
+        ensure!(now() < deadline, "the nodes have no position in common: {digests_by_position:?}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }

@@ -33,24 +33,24 @@ const LEASE_GRANT_DELAY: Duration = Duration::from_millis(300);
 pub async fn verify(callers: &Callers, isolated: usize) -> Result<()> {
     let rival = status(callers, isolated).await?.node_id;
     // The current leader becomes a follower when it transfers its leadership to `winner`.
-    let (follower, before) = leader_after(callers, isolated, 0).await?;
+    let (follower, before) = wait_for_leader_after(callers, isolated, 0).await?;
     let winner =
         callers.initial_voters().into_iter().find(|node| ![isolated, follower].contains(node));
     let winner = status(callers, winner.context("no third node")?).await?.node_id;
 
     let admin = callers.clients[follower - 1].admin();
-    let (transferred, elected) =
+    let (transfer_result, reelection_time) =
         tokio::join!(admin.transfer_leader(Some(winner), CALL_TIMEOUT), async {
-            let (_, elected) = leader_after(callers, isolated, before.term).await?;
+            let (_, elected) = wait_for_leader_after(callers, isolated, before.term).await?;
             sleep(LEASE_GRANT_DELAY).await;
             vote_for(rival, elected.term + 1, follower, &before).await?;
             let started_at = now();
-            leader_after(callers, isolated, elected.term).await?;
+            wait_for_leader_after(callers, isolated, elected.term).await?;
             anyhow::Ok(now() - started_at)
         });
 
-    transferred?;
-    let elapsed = elected?;
+    transfer_result?;
+    let elapsed = reelection_time?;
     ensure!(
         elapsed < Timers::REGIONS.election_min,
         "a deposed winner is replaced after {elapsed:?}"
@@ -64,7 +64,7 @@ async fn status(callers: &Callers, node: usize) -> Result<ClusterStatus> {
 
 /// Waits until a node other than `isolated` leads in a term after `term`. Returns that node and its
 /// status.
-async fn leader_after(
+async fn wait_for_leader_after(
     callers: &Callers,
     isolated: usize,
     term: u64,

@@ -32,21 +32,25 @@ async fn check_grace(callers: &Callers) -> Result<()> {
 
     // Keep rotating until the first token's grace has certainly expired.
     let mut token = first.token.clone();
-    let mut spent = None;
-    while spent.is_none_or(|spent| now() < spent + LIFETIME + CLOCK_TOLERANCE) {
+    let mut spent_at = None;
+    while spent_at.is_none_or(|spent_at| now() < spent_at + LIFETIME + CLOCK_TOLERANCE) {
         match tenant.rotate(&token, context(), CALL_TIMEOUT).await? {
             Rotation::Rotated(issued) | Rotation::Replayed(issued) => token = issued.token,
             other => bail!("the newest token is refused: {other:?}"),
         }
-        spent.get_or_insert_with(now);
+        spent_at.get_or_insert_with(now);
         sleep(LIFETIME).await;
     }
 
     // Rotate once more, so that the latest rotation is still within its grace.
     tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
     let response = tenant.rotate(&first.token, context(), CALL_TIMEOUT).await?;
-    let stolen = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(stolen, "undetected reuse: spent at {spent:?}, reused at {:?}: {response:?}", now());
+    let is_reuse = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
+    ensure!(
+        is_reuse,
+        "undetected reuse: spent at {spent_at:?}, reused at {:?}: {response:?}",
+        now()
+    );
     Ok(())
 }
 
@@ -72,21 +76,21 @@ async fn check_lifetime(callers: &Callers) -> Result<()> {
 pub async fn check_expiry(
     control: &FaultControl,
     started_at: Duration,
-    mut find: impl AsyncFnMut() -> Result<bool>,
+    mut exists: impl AsyncFnMut() -> Result<bool>,
 ) -> Result<()> {
-    let written = now();
+    let written_at = now();
     loop {
         let queried_at = now();
-        let found = find().await?;
+        let found = exists().await?;
 
         ensure!(
             found || now() + CLOCK_TOLERANCE > started_at + LIFETIME,
             "the item written at {started_at:?} expired early"
         );
-        let is_late = found && queried_at >= written + LIFETIME + CLOCK_TOLERANCE;
+        let is_late = found && queried_at >= written_at + LIFETIME + CLOCK_TOLERANCE;
         ensure!(
             !is_late || control.clock_was_skewed.get(),
-            "the item written at {written:?} expired late"
+            "the item written at {written_at:?} expired late"
         );
 
         if !found {

@@ -98,7 +98,7 @@ impl Arguments {
 
                     // If the next word is a value that begins with a dash, take it now, so that it
                     // is joined to the flag below.
-                    let is_value = |next: &OsString| {
+                    let is_dashed_value = |next: &OsString| {
                         let Some(next) = next.to_str() else { return false };
                         next.len() > 1
                             && next.starts_with('-')
@@ -106,7 +106,7 @@ impl Arguments {
                     };
                     let value = match value {
                         None if needs_value => {
-                            words.next_if(is_value).and_then(|next| next.into_string().ok())
+                            words.next_if(is_dashed_value).and_then(|next| next.into_string().ok())
                         }
                         given => given,
                     };
@@ -150,7 +150,7 @@ impl Arguments {
     pub fn variables<'c>(&self, root: &'c Command) -> impl Iterator<Item = &'c str> {
         let is_read = |name: &str| !self.has_flag(name) && !self.env_ignored_flags.contains(&name);
         let arguments = self.command(root).get_arguments();
-        arguments.filter(move |arg| arg.get_long().is_none_or(is_read)).filter_map(variable)
+        arguments.filter(move |arg| arg.get_long().is_none_or(is_read)).filter_map(env_var_name)
     }
 
     /// Returns the selected subcommand.
@@ -185,7 +185,7 @@ impl Arguments {
 fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words = words.into_iter().peekable();
     let mut reordered = Vec::from_iter(words.next());
-    let mut moved = Vec::new();
+    let mut profile_words = Vec::new();
 
     while let Some(word) = words.next_if(|arg| arg != "--" && root.find_subcommand(arg).is_none()) {
         let flag = word.to_str().and_then(|arg| arg.strip_prefix("--")).unwrap_or_default();
@@ -199,12 +199,12 @@ fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>)
         // of `--tls` is optional.
         let is_value = |next: &OsString| name != "tls" || next == "true" || next == "false";
         let value = words.next_if(|next| name == flag && is_value(next));
-        moved.extend([word].into_iter().chain(value));
+        profile_words.extend([word].into_iter().chain(value));
     }
 
     // Insert the profile flags at the end, but before a `--` separator.
     reordered.extend(std::iter::from_fn(|| words.next_if(|word| word != "--")));
-    reordered.into_iter().chain(moved).chain(words).collect()
+    reordered.into_iter().chain(profile_words).chain(words).collect()
 }
 
 /// Recognises `--subject` in a command whose subject is a positional argument. Returns the value of
@@ -222,25 +222,25 @@ fn without_variables(command: Command, flags: &[&str]) -> Command {
 }
 
 /// Returns the environment variable of an argument.
-fn variable(argument: &Arg) -> Option<&str> {
+fn env_var_name(argument: &Arg) -> Option<&str> {
     argument.get_env().and_then(|name| name.to_str())
 }
 
 /// Returns the names of the environment variables of `command` and all its subcommands.
 pub fn all_variables(command: &Command) -> BTreeSet<&str> {
     let nested = command.get_subcommands().flat_map(all_variables);
-    command.get_arguments().filter_map(variable).chain(nested).collect()
+    command.get_arguments().filter_map(env_var_name).chain(nested).collect()
 }
 
 fn allow_dashed_positionals(command: Command) -> Command {
-    let positional = |argument: Arg| {
+    let allow_dash = |argument: Arg| {
         if argument.is_positional() && !argument.is_last_set() {
             argument.allow_hyphen_values(true)
         } else {
             argument
         }
     };
-    command.mut_args(positional).mut_subcommands(allow_dashed_positionals)
+    command.mut_args(allow_dash).mut_subcommands(allow_dashed_positionals)
 }
 
 fn classify_dashed_word<'c>(command: &'c Command, text: &str) -> DashedWord<'c> {

@@ -2,7 +2,7 @@
 //! variable names.
 
 use jeton_harness::process::ENDS_WITH_STDIN;
-use jeton_server::config::environment::{misspelled, value_problem};
+use jeton_server::config::environment::{misspelled_variable_errors, value_problem};
 
 use crate::input::argv::{Arguments, all_variables};
 use crate::input::connect::API_KEY_VAR;
@@ -32,5 +32,5 @@ pub fn warnings(root: &clap::Command) -> Vec<String> {
         std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
     let mut known: Vec<&str> = all_variables(root).into_iter().collect();
     known.extend([FENCE_VAR, LOCK_VAR, ENDS_WITH_STDIN, API_KEY_VAR, PROFILE_VAR]);
-    misspelled(names.iter().map(String::as_str), &known)
+    misspelled_variable_errors(names.iter().map(String::as_str), &known)
 }

@@ -23,9 +23,9 @@ fn non_empty_var(name: impl AsRef<std::ffi::OsStr>) -> Option<String> {
 /// Adds the profile's flags to the command line, and disables overridden environment variables.
 pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     let command = arguments.command(root);
-    let flag = |name: &str| command.get_arguments().find(|arg| arg.get_long() == Some(name));
+    let find_flag = |name: &str| command.get_arguments().find(|arg| arg.get_long() == Some(name));
     // Commands that don't connect to a cluster have no `--profile` flag.
-    if flag("profile").is_none() || arguments.has_flag("help") {
+    if find_flag("profile").is_none() || arguments.has_flag("help") {
         return Ok(());
     }
 
@@ -34,7 +34,7 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     let is_in_environment = |name: &str| {
         let has_key = name == API_KEY_FLAG && non_empty_var(API_KEY_VAR).is_some();
         profile_name.is_none()
-            && (has_key || flag(name).and_then(Arg::get_env).and_then(non_empty_var).is_some())
+            && (has_key || find_flag(name).and_then(Arg::get_env).and_then(non_empty_var).is_some())
     };
     let explicit_flags: Vec<_> = PROFILE_FLAGS
         .into_iter()
@@ -42,7 +42,7 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
         .collect();
 
     let needs_tenant =
-        flag("tenant").and_then(Arg::get_env).is_some() && !explicit_flags.contains(&"tenant");
+        find_flag("tenant").and_then(Arg::get_env).is_some() && !explicit_flags.contains(&"tenant");
     let mut profile = match &profile_name {
         Some(name) => Profiles::load()?.get(name)?.clone(),
         None => implicit_profile(arguments.value("endpoint"), needs_tenant)?,
@@ -51,10 +51,10 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     // Drop the profile's values for those settings. If the user has given any credential, drop all
     // credentials of the profile.
     let has_certificate = explicit_flags.contains(&"tls-cert") || profile.contains_key("tls-cert");
-    let is_identity = |name: &str| name == API_KEY_FLAG || CERTIFICATE_FLAGS.contains(&name);
-    let has_identity = explicit_flags.iter().any(|name| is_identity(name));
+    let is_credential = |name: &str| name == API_KEY_FLAG || CERTIFICATE_FLAGS.contains(&name);
+    let has_explicit_credential = explicit_flags.iter().any(|name| is_credential(name));
     profile.retain(|name, _| {
-        !(explicit_flags.contains(&name.as_str()) || has_identity && is_identity(name))
+        !(explicit_flags.contains(&name.as_str()) || has_explicit_credential && is_credential(name))
     });
 
     // `--profile` disables the connection's variables, and `--api-key-file` disables those of the
@@ -76,7 +76,7 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     // Add the profile's remaining settings as flags. A flag without an environment variable, such
     // as `--tenant` of `access grant`, has another meaning despite its name, and is skipped.
     for (name, value) in
-        profile.iter().filter(|setting| flag(setting.0).and_then(Arg::get_env).is_some())
+        profile.iter().filter(|setting| find_flag(setting.0).and_then(Arg::get_env).is_some())
     {
         arguments.add_flag(name, value);
     }
@@ -103,14 +103,14 @@ fn implicit_profile(endpoint_flag: Option<String>, needs_tenant: bool) -> Result
 
     match endpoints.as_ref().and_then(|list| list.split(',').find(is_foreign)) {
         None => Ok(profile.clone()),
-        Some(other) if env_profile.is_some() => Err(Usage::error(format!(
-            "{other} is not an endpoint of the profile {name}: add --profile {name}, or unset \
-             {PROFILE_VAR}"
+        Some(foreign_endpoint) if env_profile.is_some() => Err(Usage::error(format!(
+            "{foreign_endpoint} is not an endpoint of the profile {name}: \
+             add --profile {name}, or unset {PROFILE_VAR}"
         ))),
-        Some(other) if needs_tenant && profile.contains_key("tenant") => {
+        Some(foreign_endpoint) if needs_tenant && profile.contains_key("tenant") => {
             Err(Usage::error(format!(
-                "{other} is not an endpoint of the default profile {name}, so its tenant doesn't \
-                 apply: add --tenant, or --profile {name}"
+                "{foreign_endpoint} is not an endpoint of the default profile {name}, \
+                 so its tenant doesn't apply: add --tenant, or --profile {name}"
             )))
         }
         Some(_) => Ok(Profile::new()),

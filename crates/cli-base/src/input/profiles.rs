@@ -70,7 +70,7 @@ impl Profiles {
         };
         let text = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
-            read => read.map_err(|error| file_error(error.to_string()))?,
+            result => result.map_err(|error| file_error(error.to_string()))?,
         };
 
         // Some editors begin a file with a byte-order mark.

@@ -51,23 +51,23 @@ pub fn bare_token(text: &str) -> &str {
     let mut bare = text;
     // The artifacts can be nested in any order, so repeat until nothing changes.
     loop {
-        let mut next = bare.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        let mut stripped = bare.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
         for (open, close) in [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('„', '“')]
         {
-            let inner = next.strip_prefix(open).and_then(|next| next.strip_suffix(close));
-            next = inner.unwrap_or(next);
+            let inner = stripped.strip_prefix(open).and_then(|next| next.strip_suffix(close));
+            stripped = inner.unwrap_or(stripped);
         }
 
-        if let Some((scheme, rest)) = next.split_at_checked("bearer ".len())
+        if let Some((scheme, rest)) = stripped.split_at_checked("bearer ".len())
             && scheme.eq_ignore_ascii_case("bearer ")
         {
-            next = rest;
+            stripped = rest;
         }
 
-        if next == bare {
+        if stripped == bare {
             return bare;
         }
-        bare = next;
+        bare = stripped;
     }
 }
 
@@ -135,19 +135,25 @@ mod tests {
             assert_eq!(bare_token(&copied), token, "{copied:?}");
         }
 
-        for other in ["", "\"", "bearer", "é\"x", "a b"] {
-            assert_eq!(bare_token(other), other);
+        for unchanged in ["", "\"", "bearer", "é\"x", "a b"] {
+            assert_eq!(bare_token(unchanged), unchanged);
         }
     }
 
     #[test]
     fn key_parses_from_text_or_hex_digest() {
-        let KeyArg::Digest(text) = KeyArg::parse("SplxlOBeZQ").unwrap() else { panic!("got Stdin") };
-        assert_eq!(text, digest("SplxlOBeZQ"));
+        let KeyArg::Digest(key_digest) = KeyArg::parse("SplxlOBeZQ").unwrap() else {
+            panic!("got Stdin")
+        };
+        assert_eq!(key_digest, digest("SplxlOBeZQ"));
 
-        let hex: String = text.0.iter().map(|byte| format!("{byte:02x}")).collect();
-        for same in [format!("hex:{hex}"), "SplxlOBeZQ\r\n".to_owned()] {
-            assert_eq!(KeyArg::parse(&same).unwrap(), KeyArg::Digest(text), "{same:?}");
+        let hex: String = key_digest.0.iter().map(|byte| format!("{byte:02x}")).collect();
+        for equivalent in [format!("hex:{hex}"), "SplxlOBeZQ\r\n".to_owned()] {
+            assert_eq!(
+                KeyArg::parse(&equivalent).unwrap(),
+                KeyArg::Digest(key_digest),
+                "{equivalent:?}"
+            );
         }
 
         assert_eq!(KeyArg::parse("-").unwrap(), KeyArg::Stdin);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// Parses a duration: a whole number and its unit.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
+    let digit_count = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
+    let (number, unit) = text.split_at(digit_count);
 
     let unit_ms = match unit {
         "ms" => 1,
@@ -36,13 +36,13 @@ pub fn format(duration_ms: u64) -> String {
 /// Formats a duration after rounding it down: to seconds below an hour, to minutes below a day, and
 /// to hours from then on. Less than a second is not rounded.
 pub fn format_rounded(duration_ms: u64) -> String {
-    let unit = match duration_ms {
+    let precision_ms = match duration_ms {
         0..1_000 => 1,
         1_000..3_600_000 => 1_000,
         3_600_000..86_400_000 => 60_000,
         _ => 3_600_000,
     };
-    format(duration_ms - duration_ms % unit)
+    format(duration_ms - duration_ms % precision_ms)
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ pub fn add_tenant_context(error: anyhow::Error, matches: &ArgMatches) -> anyhow:
         (verb, command) = next;
     }
 
-    let is_missing = ["show", "why"].contains(&verb)
+    let is_not_found = ["show", "why"].contains(&verb)
         && !error.is::<ReplacementMessage>()
         && matches!(error.downcast_ref(), Some(Error::Refused(Refusal::NotFound)));
     let is_tenant_unknown = match error.downcast_ref() {
@@ -91,7 +91,7 @@ pub fn add_tenant_context(error: anyhow::Error, matches: &ArgMatches) -> anyhow:
             );
             error.context(ReplacementMessage(replacement.into()))
         }
-        Ok(Some(tenant)) if is_missing => {
+        Ok(Some(tenant)) if is_not_found => {
             let replacement = format!(
                 "that was not found in the tenant {tenant:?}. Check the spelling and the tenant. \
                  The cluster also forgets things some time after their end"
@@ -109,8 +109,8 @@ impl ErrorReport {
         let mut report = Self { code, message: text, ..Self::default() };
 
         report.reason = match error.downcast_ref::<Error>() {
-            Some(inner) => {
-                report.fill_from_client_error(inner);
+            Some(client_error) => {
+                report.fill_from_client_error(client_error);
                 if let Some(ReplacementMessage(replacement)) = error.downcast_ref() {
                     report.message = replacement.to_string();
                 }
@@ -217,9 +217,9 @@ pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
 
     // Remove clap's tip to put `--` before an unknown flag. A user who followed it would pass a
     // misspelled flag as a positional argument.
-    let is_harmful = |line: &str| line.trim_start().starts_with("tip: to pass ");
+    let is_harmful_tip = |line: &str| line.trim_start().starts_with("tip: to pass ");
     let text = error.render().to_string();
-    let text: String = text.split_inclusive('\n').filter(|line| !is_harmful(line)).collect();
+    let text: String = text.split_inclusive('\n').filter(|line| !is_harmful_tip(line)).collect();
     let text = text.replace("\n\n\n", "\n\n");
 
     match format {
@@ -266,29 +266,32 @@ mod tests {
     #[test]
     fn reason_is_a_separate_field_and_not_repeated_in_message() {
         let report = |error: Error| ErrorReport::from_error(&anyhow::Error::new(error));
-        let refused = report(Error::Refused(Refusal::TenantUnknown));
-        assert_eq!((refused.code, refused.reason.as_str()), ("REFUSED", "TENANT_UNKNOWN"));
-        assert!(!refused.message.starts_with("refused"), "{}", refused.message);
+        let refusal_report = report(Error::Refused(Refusal::TenantUnknown));
+        assert_eq!(
+            (refusal_report.code, refusal_report.reason.as_str()),
+            ("REFUSED", "TENANT_UNKNOWN")
+        );
+        assert!(!refusal_report.message.starts_with("refused"), "{}", refusal_report.message);
 
-        let failed = Error::Failed {
+        let failure = Error::Failed {
             code: "FAILED_PRECONDITION",
             reason: "NOT_LEADER".to_owned(),
             message: "node 2 leads".to_owned(),
             outcome_unknown: false,
         };
-        let failed = report(failed);
+        let failure_report = report(failure);
         assert_eq!(
-            (failed.reason.as_str(), failed.message.as_str()),
+            (failure_report.reason.as_str(), failure_report.message.as_str()),
             ("NOT_LEADER", "node 2 leads")
         );
 
         let violations = vec![jeton_wire::Violation::new("subject", "is empty")];
-        let invalid = report(Error::InvalidArgument { violations });
-        assert_eq!((invalid.code, invalid.fields[0].as_str()), ("USAGE", "subject"));
+        let invalid_report = report(Error::InvalidArgument { violations });
+        assert_eq!((invalid_report.code, invalid_report.fields[0].as_str()), ("USAGE", "subject"));
     }
 
     #[test]
-    fn a_cause_is_not_repeated() {
+    fn full_message_omits_cause_that_context_already_contains() {
         let error = anyhow::anyhow!("is \"x\"").context("`drain_ms` is \"x\"").context("no start");
         assert_eq!(full_message(&error), "no start: `drain_ms` is \"x\"");
     }

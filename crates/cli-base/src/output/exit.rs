@@ -135,11 +135,11 @@ impl Exit {
 
 /// Returns the server's [`StartError`], if `error` contains one.
 pub fn start_error(error: &anyhow::Error) -> Option<&StartError> {
-    let run = || match error.downcast_ref::<RunError>() {
+    let from_run_error = || match error.downcast_ref::<RunError>() {
         Some(RunError::Start(start)) => Some(start),
         _ => None,
     };
-    error.downcast_ref::<StartError>().or_else(run)
+    error.downcast_ref::<StartError>().or_else(from_run_error)
 }
 
 /// Returns the exit code if `error` is a server's failure to start. Such failures have their own
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_get_their_documented_codes() {
+    fn errors_map_to_documented_exit_codes() {
         let code =
             |error: Error| Exit::from_error(&anyhow::Error::new(error).context("while testing"));
         assert_eq!(code(Error::Refused(Refusal::NotFound)), Exit::Refused);

@@ -157,8 +157,8 @@ impl Printout {
 
     /// Adds a table-only row with any number of cells.
     pub fn cells(mut self, cells: impl IntoIterator<Item = String>) -> Self {
-        let escaped = |cell: String| escape::line(&cell).into_owned();
-        self.rows.push(cells.into_iter().map(escaped).collect());
+        let escape_cell = |cell: String| escape::line(&cell).into_owned();
+        self.rows.push(cells.into_iter().map(escape_cell).collect());
         self
     }
 
@@ -240,7 +240,7 @@ impl Printout {
     /// added, so they contain no terminal control sequences.
     pub fn render(&self, screen: Screen) -> String {
         // `screen.columns` is set only if the output is a terminal.
-        let is_empty =
+        let shows_empty_hint =
             screen.columns.is_some() && !self.headings.is_empty() && self.rows.is_empty();
 
         let mut rows = Cow::Borrowed(&self.rows);
@@ -251,7 +251,7 @@ impl Printout {
             }
         }
 
-        let table = if is_empty {
+        let table = if shows_empty_hint {
             "There are none.\n".to_owned()
         } else {
             table::render(&self.headings, &rows, screen)
@@ -260,11 +260,11 @@ impl Printout {
         // Limit the legend to words that appear in the heading line, or anywhere in a table without
         // headings.
         let labels = table.lines().next().filter(|_| !self.headings.is_empty()).unwrap_or(&table);
-        let visible =
+        let visible_entries =
             self.legend.iter().filter(|entry| screen.columns.is_some() && labels.contains(entry.0));
-        let legend: Vec<String> =
-            visible.map(|(word, meaning)| format!("{word} {meaning}.")).collect();
-        let legend = (!legend.is_empty()).then(|| format!("\n{}", legend.join("\n")));
+        let legend_lines: Vec<String> =
+            visible_entries.map(|(word, meaning)| format!("{word} {meaning}.")).collect();
+        let legend = (!legend_lines.is_empty()).then(|| format!("\n{}", legend_lines.join("\n")));
 
         self.notes.iter().chain(&legend).fold(table, |text, note| text + &screen.fit(note) + "\n")
     }

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revocation_names_its_cause_and_its_position_as_a_string() {
+    fn revoked_refusal_has_cause_and_string_position_in_json() {
         let by = RevokedBy {
             cause: RevocationCause::Cutoff,
             position: Position(1 << 60),

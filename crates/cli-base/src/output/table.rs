@@ -14,17 +14,18 @@ const REQUIRED_COLUMNS: [&str; 2] = ["STATE", "WHAT"];
 
 /// Renders a table. Without headings, the first cell of each row is its label.
 pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) -> String {
-    let head: Vec<String> = headings.iter().map(|heading| (*heading).to_owned()).collect();
+    let heading_row: Vec<String> = headings.iter().map(|heading| (*heading).to_owned()).collect();
     let lines: Vec<_> =
-        std::iter::once(&head).filter(|line| !line.is_empty()).chain(rows).collect();
-    let visible = fit_columns(headings, &lines, screen.columns.unwrap_or(usize::MAX));
+        std::iter::once(&heading_row).filter(|line| !line.is_empty()).chain(rows).collect();
+    let visible_columns = fit_columns(headings, &lines, screen.columns.unwrap_or(usize::MAX));
 
     let mut text = String::new();
     for (index, line) in lines.iter().enumerate() {
-        let mut printed = String::new();
+        let mut row_text = String::new();
         let mut indent = 0;
-        for (cell, column, width) in
-            visible.iter().filter_map(|column| Some((line.get(column.0)?, column.0, column.1)))
+        for (cell, column, width) in visible_columns
+            .iter()
+            .filter_map(|column| Some((line.get(column.0)?, column.0, column.1)))
         {
             let style = match headings.get(column) {
                 Some(_) if index == 0 => STRONG,
@@ -34,21 +35,21 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
             };
 
             // Continuation lines of a wrapped cell are indented to the start of its column.
-            printed += &screen.paint(style, &wrap(cell, width).join(&format!("\n{:indent$}", "")));
-            printed += &" ".repeat(width.saturating_sub(cell.width()) + COLUMN_GAP);
+            row_text += &screen.paint(style, &wrap(cell, width).join(&format!("\n{:indent$}", "")));
+            row_text += &" ".repeat(width.saturating_sub(cell.width()) + COLUMN_GAP);
             indent += width + COLUMN_GAP;
         }
-        text += &format!("{}\n", printed.trim_end());
+        text += &format!("{}\n", row_text.trim_end());
     }
 
     // Tell the user which columns didn't fit.
     let hidden = headings
         .iter()
         .enumerate()
-        .filter(|(index, _)| visible.iter().all(|column| column.0 != *index));
-    let hidden: Vec<_> = hidden.map(|(_, heading)| *heading).collect();
-    if !hidden.is_empty() && !rows.is_empty() {
-        let hint = format!("A wider window or a pipe also shows {}.", hidden.join(", "));
+        .filter(|(index, _)| visible_columns.iter().all(|column| column.0 != *index));
+    let hidden_headings: Vec<_> = hidden.map(|(_, heading)| *heading).collect();
+    if !hidden_headings.is_empty() && !rows.is_empty() {
+        let hint = format!("A wider window or a pipe also shows {}.", hidden_headings.join(", "));
         text += &format!("{}\n", screen.paint(FAINT, &screen.fit(&hint)));
     }
     text
@@ -62,14 +63,16 @@ fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> V
     let mut visible: Vec<_> = indexes.map(|column| (column, width(column))).collect();
 
     // Hide columns until the last visible one fits, either as it is or wrapped.
-    while let Some(((last, width), before)) = visible.split_last_mut() {
-        let remaining =
-            max_width.saturating_sub(before.iter().map(|column| column.1 + COLUMN_GAP).sum());
-        let words_fit =
-            cells(*last).flat_map(|text| text.split(' ')).all(|text| text.width() <= remaining);
-        if *width <= remaining || remaining >= WRAP_WIDTH_MIN && (words_fit || headings.is_empty())
+    while let Some(((last_column, width), earlier_columns)) = visible.split_last_mut() {
+        let remaining_width = max_width
+            .saturating_sub(earlier_columns.iter().map(|column| column.1 + COLUMN_GAP).sum());
+        let words_fit = cells(*last_column)
+            .flat_map(|text| text.split(' '))
+            .all(|text| text.width() <= remaining_width);
+        if *width <= remaining_width
+            || remaining_width >= WRAP_WIDTH_MIN && (words_fit || headings.is_empty())
         {
-            *width = remaining.min(*width);
+            *width = remaining_width.min(*width);
             break;
         }
 
@@ -77,10 +80,11 @@ fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> V
         let is_optional = |(column, _): &(usize, _)| {
             headings.get(*column).is_some_and(|heading| !REQUIRED_COLUMNS.contains(heading))
         };
-        let Some(next) = visible.iter().rposition(is_optional).filter(|index| *index > 0) else {
+        let Some(index_to_hide) = visible.iter().rposition(is_optional).filter(|index| *index > 0)
+        else {
             break;
         };
-        visible.remove(next);
+        visible.remove(index_to_hide);
     }
     visible
 }
@@ -119,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn words_wrap_below_their_column_and_tokens_stay_whole() {
+    fn long_cell_wraps_within_its_column_without_splitting_words() {
         let row = ["why", "the user was logged out everywhere"];
         assert_eq!(
             render_row(Some(30), &[], &row),

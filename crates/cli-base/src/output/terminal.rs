@@ -37,12 +37,12 @@ impl Screen {
         let columns =
             terminal_size::terminal_size_of(stream).map_or(DEFAULT_COLUMNS, |size| size.0.0.into());
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        Self { columns: Some(columns), has_colour: !no_colour && !is_dumb() }
+        Self { columns: Some(columns), has_colour: !no_colour && !is_dumb_terminal() }
     }
 
     /// Returns whether the terminal can overwrite earlier output.
     pub fn can_redraw(self) -> bool {
-        self.columns.is_some() && !is_dumb()
+        self.columns.is_some() && !is_dumb_terminal()
     }
 
     /// Applies `style` to `text` if the stream supports colour.
@@ -54,18 +54,18 @@ impl Screen {
     /// so that users can copy them.
     pub fn fit(self, text: &str) -> String {
         let Some(columns) = self.columns else { return text.to_owned() };
-        let fit = |line: &str| {
+        let fit_line = |line: &str| {
             if line.starts_with("  jeton ") || line.starts_with("  curl ") {
                 line.to_owned()
             } else {
                 wrap_hanging(line, columns)
             }
         };
-        text.split('\n').map(fit).collect::<Vec<_>>().join("\n")
+        text.split('\n').map(fit_line).collect::<Vec<_>>().join("\n")
     }
 }
 
-fn is_dumb() -> bool {
+fn is_dumb_terminal() -> bool {
     std::env::var_os("TERM").is_some_and(|value| value == "dumb")
 }
 
@@ -91,11 +91,11 @@ pub fn wrap_hanging(line: &str, columns: usize) -> String {
     }
 
     // The text begins after the last double space in the left half of the screen.
-    let start = line
+    let text_start = line
         .rmatch_indices("  ")
         .map(|(offset, _)| offset + 2)
         .find(|offset| *offset < columns / 2);
-    let (label, text) = line.split_at(start.unwrap_or(0));
+    let (label, text) = line.split_at(text_start.unwrap_or(0));
     let indent = label.width();
     format!("{label}{}", wrap(text, columns - indent).join(&format!("\n{:indent$}", "")))
 }

@@ -11,8 +11,9 @@ const MILLISECONDS_THRESHOLD: u64 = 100_000_000_000;
 /// Returns this machine's time.
 #[allow(clippy::disallowed_types, reason = "the command line has the machine's clock")]
 pub fn now() -> UnixMs {
-    let since = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
-    UnixMs(since.map_or(0, |since| since.as_millis() as u64))
+    let since_epoch =
+        std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
+    UnixMs(since_epoch.map_or(0, |since_epoch| since_epoch.as_millis() as u64))
 }
 
 /// Parses a timestamp in Unix seconds, Unix milliseconds or RFC 3339.

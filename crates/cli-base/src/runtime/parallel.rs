@@ -23,7 +23,7 @@ pub async fn run_all<T, F>(
     parts: u32,
     callers: u32,
     deadline: Option<Instant>,
-    part: impl Fn(u32) -> F + Clone + Send + 'static,
+    run_part: impl Fn(u32) -> F + Clone + Send + 'static,
 ) -> Result<Vec<T>>
 where
     T: Send + 'static,
@@ -33,18 +33,18 @@ where
     let mut tasks = JoinSet::new();
     for _ in 0..callers.min(parts) {
         let progress = Arc::clone(&progress);
-        let part = part.clone();
+        let run_part = run_part.clone();
         tasks.spawn(async move {
             let mut results = Vec::new();
             while let Some(number) = progress.claim_next() {
-                results.push(part(number).await?);
+                results.push(run_part(number).await?);
                 progress.complete_part();
             }
             anyhow::Ok(results)
         });
     }
 
-    let collect = async {
+    let collect_results = async {
         let mut results = Vec::new();
         while let Some(joined) = tasks.join_next().await {
             results.append(&mut joined.context("a caller panicked")??);
@@ -53,7 +53,7 @@ where
     };
 
     tokio::select! {
-        results = collect => results,
+        results = collect_results => results,
         never = progress.print(label) => match never {},
     }
 }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_part_is_done_once() {
+    async fn run_all_runs_each_part_exactly_once() {
         let mut results = run_all("parts", 1_000, 7, None, async |part| Ok(part)).await.unwrap();
         results.sort_unstable();
         assert_eq!(results, (0..1_000).collect::<Vec<_>>());

@@ -53,13 +53,13 @@ impl Progress {
     /// every few seconds.
     pub async fn print(&self, label: &str) -> Infallible {
         if self.parts != UNLIMITED_PARTS && Screen::detect(std::io::stderr()).can_redraw() {
-            return self.draw(label).await;
+            return self.draw_bar(label).await;
         }
 
         let mut ticks = interval_at(Instant::now() + REPORT_INTERVAL, REPORT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_done = 0;
-        let mut last_report = Instant::now();
+        let mut last_report_at = Instant::now();
 
         loop {
             ticks.tick().await;
@@ -71,14 +71,14 @@ impl Progress {
                 done,
                 self.parts,
                 done - last_done,
-                now - last_report,
+                now - last_report_at,
                 time_left,
             ));
-            (last_done, last_report) = (done, now);
+            (last_done, last_report_at) = (done, now);
         }
     }
 
-    async fn draw(&self, label: &str) -> Infallible {
+    async fn draw_bar(&self, label: &str) -> Infallible {
         let bar = ProgressBar::new(label);
         loop {
             sleep(REDRAW_INTERVAL).await;

@@ -29,8 +29,8 @@ impl Address {
 
         // Reject `#`: it is probably part of a password, but the parser would drop it as a
         // fragment.
-        let unreadable = "can't be read, perhaps since its password is not percent-encoded";
-        let uri: Uri = url.parse().ok().filter(|_| !url.contains('#')).ok_or(unreadable)?;
+        let syntax_error = "can't be read, perhaps since its password is not percent-encoded";
+        let uri: Uri = url.parse().ok().filter(|_| !url.contains('#')).ok_or(syntax_error)?;
         let authority = uri.authority().ok_or("has no host")?.as_str();
         let (credentials, host_port) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (mut user, mut password) = credentials.split_once(':').unwrap_or((credentials, ""));
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn urls_parse_as_in_redis_client_libraries() {
-        for (url, want) in [
+        for (url, expected) in [
             ("redis://localhost", "localhost:6379 false [] 0"),
             ("redis://:p%40ss@a:1/3", "a:1 false [\"p@ss\"] 3"),
             ("rediss://me:it@[::1]:1/", "[::1]:1 true [\"me\", \"it\"] 0"),
@@ -110,7 +110,7 @@ mod tests {
                     address.credentials,
                     address.db
                 ),
-                want
+                expected
             );
         }
 

@@ -35,7 +35,7 @@ use super::report::{Comparison, PassCounts};
 use super::scan::{KeyFilter, Page, Scan};
 use super::source::{Counters, RedisSource};
 use super::target::ClusterTarget;
-use super::write::{encode_value, millis_until, with_adoption, write};
+use super::write::{encode_value, millis_until, with_adoption, write_commands};
 use jeton_cli_base::runtime::progress::Progress;
 
 /// A key's expiry must move later by more than this before its copy is extended. Expiry times are
@@ -72,7 +72,7 @@ struct KnownKey {
     /// The hash of the value that was last written to the copy.
     value: u64,
     /// The hash of the user that the last written value names, if any.
-    subject: Option<u64>,
+    subject_hash: Option<u64>,
     /// When the key expires in Redis.
     expiry: Option<Instant>,
     /// The expiry that the import last set on the copy.
@@ -81,7 +81,7 @@ struct KnownKey {
     /// The number of the first pass that saw the key.
     first_pass: u64,
     /// The number of the latest pass that saw the key, or 0 if none has yet.
-    pass: u64,
+    last_seen_pass: u64,
     /// Whether the copy is retained although the key has vanished from Redis.
     is_retained: bool,
     /// Whether the key has ever existed in the cluster.
@@ -103,8 +103,8 @@ pub struct Copier<'a> {
     source: RedisSource,
     target: ClusterTarget,
     owners: Owners,
-    selection: KeyFilter<'a>,
-    known: HashMap<Bytes, KnownKey>,
+    key_filter: KeyFilter<'a>,
+    known_keys: HashMap<Bytes, KnownKey>,
     journal: Journal,
     clock: ClusterClock,
     /// Whether to copy a key again if the copy from an earlier run was deleted or has expired. Set
@@ -136,9 +136,9 @@ impl<'a> Copier<'a> {
             owners,
             journal,
             clock,
-            selection: args.selection(),
+            key_filter: args.key_filter(),
             recreates_copies: args.again,
-            known: HashMap::new(),
+            known_keys: HashMap::new(),
             pass: 0,
             previous_pass: (Vec::new(), args.issued_at.unwrap_or_default()),
             incomplete_passes: 0,
@@ -154,16 +154,18 @@ impl<'a> Copier<'a> {
         self.has_expired_copies = false;
         let mut counts = PassCounts::default();
 
-        let before = self.source.counters().await?;
-        let size = |counters: &[Counters]| counters.iter().map(|shard| shard.keys).sum::<u64>();
-        let progress = Progress::new(u32::try_from(size(&before)).unwrap_or(u32::MAX), None);
+        let counters_before = self.source.counters().await?;
+        let total_keys =
+            |counters: &[Counters]| counters.iter().map(|shard| shard.keys).sum::<u64>();
+        let progress =
+            Progress::new(u32::try_from(total_keys(&counters_before)).unwrap_or(u32::MAX), None);
         let is_first = self.pass == 1;
 
         let mut listed = 0;
-        let mut scan = Scan::new(self.selection);
-        let copying = async {
+        let mut scan = Scan::new(self.key_filter);
+        let copy_pages = async {
             while let Some(page) = scan.next_page(&mut self.source).await? {
-                self.copy(&page, &mut counts).await?;
+                self.copy_page(&page, &mut counts).await?;
                 self.record_copies(&page);
                 ensure!(!is_stopped.load(Ordering::Relaxed), "it was stopped");
                 listed += page.listed;
@@ -173,14 +175,14 @@ impl<'a> Copier<'a> {
         };
 
         tokio::select! {
-            copied = copying => copied?,
+            copied = copy_pages => copied?,
             never = progress.print("copying keys"), if is_first => match never {},
         }
 
         // A scan that misses more than a tenth of the keys is incomplete. Give up after three such
         // scans in a row.
-        let after = self.source.counters().await?;
-        let key_count = size(&before).min(size(&after));
+        let counters_after = self.source.counters().await?;
+        let key_count = total_keys(&counters_before).min(total_keys(&counters_after));
         self.incomplete_passes =
             if listed < key_count - key_count / 10 { self.incomplete_passes + 1 } else { 0 };
         ensure!(
@@ -188,14 +190,15 @@ impl<'a> Copier<'a> {
             "Redis has {key_count} keys, but lists only {listed} of them"
         );
 
-        let (earlier, _) = std::mem::replace(&mut self.previous_pass, (before.clone(), now));
-        let earlier = if is_first { before } else { earlier };
+        let (baseline, _) =
+            std::mem::replace(&mut self.previous_pass, (counters_before.clone(), now));
+        let baseline = if is_first { counters_before } else { baseline };
         // Delete copies only after a complete scan, because keys that the scan missed would look
         // like logouts. Otherwise keep the baseline for the next pass.
-        if self.has_seen_all() {
-            self.delete(&earlier, &after, &mut counts).await?;
+        if self.was_scan_complete() {
+            self.propagate_deletions(&baseline, &counters_after, &mut counts).await?;
         } else {
-            self.previous_pass.0 = earlier;
+            self.previous_pass.0 = baseline;
         }
 
         self.save().await?;
@@ -205,11 +208,11 @@ impl<'a> Copier<'a> {
 
     /// Returns whether the last pass's scan was complete, that is, listed at least 90 % of the keys
     /// in Redis.
-    pub fn has_seen_all(&self) -> bool {
+    pub fn was_scan_complete(&self) -> bool {
         self.incomplete_passes == 0
     }
 
-    async fn copy(&mut self, page: &Page, counts: &mut PassCounts) -> Result<()> {
+    async fn copy_page(&mut self, page: &Page, counts: &mut PassCounts) -> Result<()> {
         self.restore_from_journal(page, counts).await?;
         self.drop_hidden_copies(page).await?;
 
@@ -237,7 +240,7 @@ impl<'a> Copier<'a> {
 
         self.drop_conflicting_changes(&mut changes, counts).await?;
         self.record_intents(&changes).await?;
-        self.write(&changes, counts).await?;
+        self.write_changes(&changes, counts).await?;
 
         // Writing a value also sets its expiry, so the written keys need no separate update.
         expiry_changes.retain(|(key, _)| !changes.iter().any(|change| change.key.name == key.name));
@@ -257,10 +260,12 @@ impl<'a> Copier<'a> {
     /// would reappear when the user is resumed, even if the change was a logout.
     async fn drop_hidden_copies(&mut self, page: &Page) -> Result<()> {
         let is_outdated = |key: &&Key| {
-            self.known.get(&key.name).filter(|old| old.subject.is_some()).is_some_and(|old| {
-                expiry_condition(key, old).is_some()
-                    || key.value.as_ref().is_ok_and(|value| value_hash(key, value) != old.value)
-            })
+            self.known_keys.get(&key.name).filter(|old| old.subject_hash.is_some()).is_some_and(
+                |old| {
+                    expiry_condition(key, old).is_some()
+                        || key.value.as_ref().is_ok_and(|value| value_hash(key, value) != old.value)
+                },
+            )
         };
         let names: Vec<_> = page.keys.iter().filter(is_outdated).map(|key| &key.name).collect();
 
@@ -270,8 +275,8 @@ impl<'a> Copier<'a> {
             if let [_, RedisAnswer::Text(state), _, RedisAnswer::Text(user), ..] =
                 owner_fields(&reply)?
                 && state == "SUSPENDED"
-                && let Some(known) = self.known.get_mut(name)
-                && known.subject == Some(user_hash(name, user))
+                && let Some(known) = self.known_keys.get_mut(name)
+                && known.subject_hash == Some(user_hash(name, user))
             {
                 // Treat the key as new, so that it is copied again.
                 (known.state, known.earliest_creation) = (CopyState::Missing, self.previous_pass.1);
@@ -287,12 +292,12 @@ impl<'a> Copier<'a> {
             state: CopyState::Missing,
             earliest_creation: self.previous_pass.1,
             value: 0,
-            subject: None,
+            subject_hash: None,
             expiry: key.expiry,
             copy_expiry: None,
             shard,
             first_pass: self.pass,
-            pass: 0,
+            last_seen_pass: 0,
             is_retained: false,
             existed_in_cluster: false,
         }
@@ -301,12 +306,15 @@ impl<'a> Copier<'a> {
     /// Records that the current pass has seen a key. Returns the key's previous state, or `None` if
     /// `SCAN` has already returned the key in this pass.
     fn mark_seen(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
-        let pass = self.pass;
+        let last_seen_pass = self.pass;
         let expiry = key.expiry;
-        let unknown = self.initial_state(key, shard);
-        let known = self.known.entry(key.name.clone()).or_insert(unknown);
-        let old = std::mem::replace(known, KnownKey { expiry, pass, is_retained: false, ..*known });
-        (old.pass < pass).then_some(old)
+        let initial = self.initial_state(key, shard);
+        let known = self.known_keys.entry(key.name.clone()).or_insert(initial);
+        let old = std::mem::replace(
+            known,
+            KnownKey { expiry, last_seen_pass, is_retained: false, ..*known },
+        );
+        (old.last_seen_pass < last_seen_pass).then_some(old)
     }
 
     /// Sets the expiry of each key's copy to the key's expiry in Redis. Each key is paired with the
@@ -329,14 +337,15 @@ impl<'a> Copier<'a> {
             .chain(expiry_changes.iter().map(|change| command("EXISTS", &change.0.name)));
         let replies = self.target.query_integers(&commands.collect::<Vec<_>>()).await?;
 
-        for (((key, _), moved), exists) in
+        for (((key, _), updated_count), exists) in
             expiry_changes.iter().zip(&replies).zip(&replies[expiry_changes.len()..])
         {
-            let Some(old) = self.known.get(&key.name).copied() else { continue };
+            let Some(old) = self.known_keys.get(&key.name).copied() else { continue };
             let state =
                 if *exists == 0 { self.handle_missing_copy(&old, counts) } else { old.state };
-            self.known.insert(key.name.clone(), KnownKey { state, copy_expiry: key.expiry, ..old });
-            counts.extended += moved;
+            self.known_keys
+                .insert(key.name.clone(), KnownKey { state, copy_expiry: key.expiry, ..old });
+            counts.extended += updated_count;
         }
         Ok(())
     }
@@ -350,13 +359,14 @@ impl<'a> Copier<'a> {
     }
 
     fn record_outcome(&mut self, change: &Change<'_>, state: CopyState, exists: bool) {
-        let subject =
+        let subject_hash =
             change.subject.as_ref().map(|user| user_hash(&change.key.name, user.as_str()));
-        if let Some(known) = self.known.get_mut(&change.key.name) {
+        if let Some(known) = self.known_keys.get_mut(&change.key.name) {
             let value = change.value;
             let copy_expiry = change.key.expiry;
             let existed_in_cluster = known.existed_in_cluster || exists;
-            *known = KnownKey { state, value, subject, copy_expiry, existed_in_cluster, ..*known };
+            *known =
+                KnownKey { state, value, subject_hash, copy_expiry, existed_in_cluster, ..*known };
         }
     }
 
@@ -371,35 +381,36 @@ impl<'a> Copier<'a> {
         changes: &mut Vec<Change<'_>>,
         counts: &mut PassCounts,
     ) -> Result<()> {
-        let mut new = vec![];
+        let mut login_indexes = vec![];
         let mut logins = vec![];
-        let mut saved = vec![];
-        let mut queries = vec![];
+        let mut update_indexes = vec![];
+        let mut owner_queries = vec![];
 
         for (index, Change { key, subject, old, .. }) in changes.iter().enumerate() {
             let is_new = old.state == CopyState::Missing;
-            if let Some(subject) = subject
-                .as_ref()
-                .filter(|user| is_new || old.subject != Some(user_hash(&key.name, user.as_str())))
-            {
-                new.push(index);
+            if let Some(subject) = subject.as_ref().filter(|user| {
+                is_new || old.subject_hash != Some(user_hash(&key.name, user.as_str()))
+            }) {
+                login_indexes.push(index);
                 logins.push((subject, self.login_time(old)));
             }
 
             if !is_new && !self.owners.rules.is_empty() {
-                saved.push(index);
-                queries.push(command("JETON.OWNER", &key.name));
+                update_indexes.push(index);
+                owner_queries.push(command("JETON.OWNER", &key.name));
             }
         }
 
         // A new login conflicts if its user has logged out in the cluster since then.
-        let revoked = new.into_iter().zip(self.owners.are_logged_out(&logins).await?);
+        let revoked = login_indexes.into_iter().zip(self.owners.are_logged_out(&logins).await?);
         let mut conflicts: BTreeSet<usize> =
             revoked.filter(|pair| pair.1).map(|pair| pair.0).collect();
         counts.logged_out += conflicts.len() as u64;
 
         // An update conflicts if an app has given the copy another owner in the cluster.
-        for (index, reply) in saved.into_iter().zip(self.target.pipeline(&queries).await?) {
+        for (index, reply) in
+            update_indexes.into_iter().zip(self.target.pipeline(&owner_queries).await?)
+        {
             let Change { key, subject, old, .. } = &changes[index];
             // The reply holds the key's state and subject. An absent key can't conflict.
             let owner = match owner_fields(&reply)? {
@@ -408,7 +419,7 @@ impl<'a> Copier<'a> {
                 _ => continue,
             };
             let new_owner = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
-            conflicts.extend((owner != old.subject && owner != new_owner).then_some(index));
+            conflicts.extend((owner != old.subject_hash && owner != new_owner).then_some(index));
         }
 
         // Remove from the back, so that the remaining indexes stay valid.
@@ -428,7 +439,7 @@ impl<'a> Copier<'a> {
         } else if !has_expired {
             // The copy vanished before its expiry, so it was deleted or revoked in the cluster.
             CopyState::Foreign
-        } else if !self.may_be_session(old.subject) {
+        } else if !self.may_be_session(old.subject_hash) {
             self.has_expired_copies = true;
             CopyState::Missing
         } else {
@@ -440,13 +451,13 @@ impl<'a> Copier<'a> {
     }
 
     /// Writes the values, and returns one reply per change.
-    async fn send(&mut self, changes: &[Change<'_>]) -> Result<Vec<RedisAnswer>> {
+    async fn send_writes(&mut self, changes: &[Change<'_>]) -> Result<Vec<RedisAnswer>> {
         let mut commands = Vec::new();
         let mut reply_indexes = Vec::new();
         for Change { key, old, .. } in changes {
             let is_update = old.state != CopyState::Missing;
             if let Ok(value) = &key.value {
-                commands.extend(write(
+                commands.extend(write_commands(
                     &key.name,
                     value,
                     key.expiry,
@@ -460,26 +471,35 @@ impl<'a> Copier<'a> {
         let mut replies = self.target.pipeline(&commands).await?;
 
         // Retry each refused `SET` with `JETON.ADOPT`, which a suspended user's key needs.
-        let mut refused = Vec::new();
+        let mut refused_indexes = Vec::new();
         let mut retries = Vec::new();
-        for (change, &last) in changes.iter().zip(&reply_indexes) {
-            if matches!(replies[last], RedisAnswer::Error(_)) && commands[last][0] == "SET" {
-                refused.push(last);
-                retries.push(with_adoption(&commands[last], self.login_time(&change.old)));
+        for (change, &reply_index) in changes.iter().zip(&reply_indexes) {
+            if matches!(replies[reply_index], RedisAnswer::Error(_))
+                && commands[reply_index][0] == "SET"
+            {
+                refused_indexes.push(reply_index);
+                retries.push(with_adoption(&commands[reply_index], self.login_time(&change.old)));
             }
         }
 
-        for (last, reply) in refused.into_iter().zip(self.target.pipeline(&retries).await?) {
-            replies[last] = reply;
+        for (reply_index, reply) in
+            refused_indexes.into_iter().zip(self.target.pipeline(&retries).await?)
+        {
+            replies[reply_index] = reply;
         }
 
-        Ok(reply_indexes.into_iter().map(|last| replies[last].clone()).collect())
+        Ok(reply_indexes.into_iter().map(|reply_index| replies[reply_index].clone()).collect())
     }
 
-    async fn write(&mut self, changes: &[Change<'_>], counts: &mut PassCounts) -> Result<()> {
-        let replies = self.send(changes).await?;
+    async fn write_changes(
+        &mut self,
+        changes: &[Change<'_>],
+        counts: &mut PassCounts,
+    ) -> Result<()> {
+        let replies = self.send_writes(changes).await?;
         let mut extensions = Vec::new();
-        let ended = RedisAnswer::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
+        let owner_revoked_reply =
+            RedisAnswer::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
 
         for (change, reply) in changes.iter().zip(&replies) {
             let key = change.key;
@@ -503,7 +523,7 @@ impl<'a> Copier<'a> {
                 }
                 // The cluster already has the key, or has revoked its session. Don't retry the
                 // write, because that might revive the session.
-                reply if *reply == RedisAnswer::Nil || *reply == ended => {
+                reply if *reply == RedisAnswer::Nil || *reply == owner_revoked_reply => {
                     counts.existing += 1;
                     self.record_outcome(change, CopyState::Foreign, true);
                     extensions.extend(key.expiry.map(|_| (key, "GT")));
@@ -519,10 +539,10 @@ impl<'a> Copier<'a> {
 
     /// Deletes the copies of keys that have disappeared from Redis because of a logout. Compares
     /// the shards' `earlier` and `current` statistics to rule out evictions and flushes.
-    async fn delete(
+    async fn propagate_deletions(
         &mut self,
         earlier: &[Counters],
-        now: &[Counters],
+        current: &[Counters],
         counts: &mut PassCounts,
     ) -> Result<()> {
         let pass = self.pass;
@@ -530,35 +550,39 @@ impl<'a> Copier<'a> {
         let has_expired = |key: &KnownKey| key.expiry.is_some_and(|expiry| expiry <= checked_at);
 
         // Forget keys that have simply expired. Their copies expire by themselves.
-        for (name, _) in self.known.extract_if(|_, key| key.pass < pass && has_expired(key)) {
+        for (name, _) in
+            self.known_keys.extract_if(|_, key| key.last_seen_pass < pass && has_expired(key))
+        {
             self.journal.advance(&name, Stage::Copied, Stage::Deleted);
         }
 
         // Stop if a shard was emptied. A flush command may have hit another database, so also check
         // how many keys are gone.
-        for (shard, (now, earlier)) in now.iter().zip(earlier).enumerate() {
-            let keys = || self.known.values().filter(|key| key.shard == shard && !key.is_retained);
-            let gone = keys().filter(|key| key.pass < pass).count();
-            let is_emptied = if now.has_flushed(earlier) {
-                now.keys < earlier.keys.div_ceil(2)
-                    || gone > 0 && keys().all(|key| key.pass < pass || key.first_pass == pass)
+        for (shard, (current, earlier)) in current.iter().zip(earlier).enumerate() {
+            let keys =
+                || self.known_keys.values().filter(|key| key.shard == shard && !key.is_retained);
+            let vanished_count = keys().filter(|key| key.last_seen_pass < pass).count();
+            let is_emptied = if current.has_flushed(earlier) {
+                current.keys < earlier.keys.div_ceil(2)
+                    || vanished_count > 0
+                        && keys().all(|key| key.last_seen_pass < pass || key.first_pass == pass)
             } else {
-                gone >= FLUSHED_KEYS_MIN && gone == keys().count()
+                vanished_count >= FLUSHED_KEYS_MIN && vanished_count == keys().count()
             };
             ensure!(!is_emptied, "Redis was emptied, which is not a logout");
         }
 
         // Every other missing key is a logout, unless an eviction or a flush may explain it.
         let mut deletions = Vec::new();
-        self.known.retain(|name, key| {
-            if key.pass == pass || key.is_retained {
+        self.known_keys.retain(|name, key| {
+            if key.last_seen_pass == pass || key.is_retained {
                 return true;
             }
 
-            let now = &now[key.shard];
+            let current = &current[key.shard];
             let earlier = &earlier[key.shard];
-            key.is_retained =
-                now.has_flushed(earlier) || now.may_have_evicted(earlier, key.expiry.is_some());
+            key.is_retained = current.has_flushed(earlier)
+                || current.may_have_evicted(earlier, key.expiry.is_some());
             counts.retained += u64::from(key.is_retained && key.state != CopyState::Missing);
 
             let is_logout = !key.is_retained && name.len() <= KEY_NAME_BYTES_MAX;
@@ -584,10 +608,11 @@ impl<'a> Copier<'a> {
     pub async fn compare(&mut self) -> Result<Comparison> {
         let mut comparison = Comparison { in_redis: 0, in_jeton: 0 };
         let is_current = |key: &KnownKey| {
-            key.pass == self.pass && key.expiry.is_none_or(|expiry| expiry > Instant::now())
+            key.last_seen_pass == self.pass
+                && key.expiry.is_none_or(|expiry| expiry > Instant::now())
         };
 
-        let mut names = self.known.iter().filter(|(_, key)| is_current(key)).peekable();
+        let mut names = self.known_keys.iter().filter(|(_, key)| is_current(key)).peekable();
         while names.peek().is_some() {
             let batch: Vec<_> = names.by_ref().take(BATCH_SIZE).collect();
             let valid_names = batch.iter().filter(|(name, _)| name.len() <= KEY_NAME_BYTES_MAX);
@@ -626,9 +651,9 @@ fn expiry_condition(key: &Key, old: &KnownKey) -> Option<&'static str> {
     let copy_expiry = old.copy_expiry?;
     match old.state {
         CopyState::Missing => None,
-        _ if old
-            .expiry
-            .is_some_and(|ended| expiry + key.expiry_uncertainty + SHORTEN_TOLERANCE < ended) =>
+        _ if old.expiry.is_some_and(|previous_expiry| {
+            expiry + key.expiry_uncertainty + SHORTEN_TOLERANCE < previous_expiry
+        }) =>
         {
             Some("LT")
         }

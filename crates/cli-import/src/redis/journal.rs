@@ -118,7 +118,7 @@ pub struct Journal {
     /// The newest entry of each key, by the hash of the key's name.
     entries: HashMap<u64, Entry>,
     unsaved: Vec<StoredEntry>,
-    records: Vec<KeyDigest>,
+    record_keys: Vec<KeyDigest>,
 }
 
 impl Journal {
@@ -134,18 +134,25 @@ impl Journal {
         let source = name_hash(source.as_bytes());
 
         let mut entries = HashMap::new();
-        let mut records = Vec::new();
-        let mut next = None::<String>;
+        let mut record_keys = Vec::new();
+        let mut page_token = None::<String>;
         loop {
-            let page =
-                tenant.find_records(RECORD_KIND, index, next.as_deref(), RECORDS_PER_PAGE, timeout);
+            let page = tenant.find_records(
+                RECORD_KIND,
+                index,
+                page_token.as_deref(),
+                RECORDS_PER_PAGE,
+                timeout,
+            );
             let page = page.await.context("the journal of earlier imports can't be read")?.value;
 
             for record in page.records {
-                let (numbers, rest) = record.value.as_chunks();
-                let (stored, more) = numbers.as_chunks();
+                let (numbers, extra_bytes) = record.value.as_chunks();
+                let (stored, extra_numbers) = numbers.as_chunks();
                 let decoded: Option<Vec<_>> = stored.iter().map(Entry::decode).collect();
-                let Some(decoded) = decoded.filter(|_| rest.is_empty() && more.is_empty()) else {
+                let Some(decoded) =
+                    decoded.filter(|_| extra_bytes.is_empty() && extra_numbers.is_empty())
+                else {
                     bail!("a record of the kind {RECORD_KIND} is not from this release: delete it");
                 };
 
@@ -154,11 +161,11 @@ impl Journal {
                     let known = entries.entry(name).or_insert(new);
                     *known = std::cmp::max_by_key(*known, new, |entry| entry.recorded_at);
                 }
-                records.push(record.key);
+                record_keys.push(record.key);
             }
 
-            next = page.next;
-            if next.is_none() {
+            page_token = page.next;
+            if page_token.is_none() {
                 let aliases = [source].into();
                 let unsaved = Vec::new();
                 return Ok(Self {
@@ -170,7 +177,7 @@ impl Journal {
                     aliases,
                     entries,
                     unsaved,
-                    records,
+                    record_keys,
                 });
             }
         }
@@ -179,7 +186,7 @@ impl Journal {
     /// Deletes all entries of earlier runs, in memory and in the cluster.
     pub async fn clear(&mut self) -> Result<()> {
         self.entries.clear();
-        self.delete_oldest(self.records.len()).await
+        self.delete_oldest(self.record_keys.len()).await
     }
 
     /// Records that this run has found a key in Redis, and returns what an earlier run recorded
@@ -242,9 +249,9 @@ impl Journal {
 
     /// Rewrites the journal if it has far more records than it needs.
     pub async fn compact(&mut self) -> Result<()> {
-        let old = self.records.len();
+        let old_record_count = self.record_keys.len();
         let now = self.clock.now();
-        if old <= 2 * self.entries.len() / ENTRIES_PER_RECORD + SPARE_RECORDS {
+        if old_record_count <= 2 * self.entries.len() / ENTRIES_PER_RECORD + SPARE_RECORDS {
             return Ok(());
         }
 
@@ -257,7 +264,7 @@ impl Journal {
         // Write the new records before deleting the old ones, so that a crash loses no entry.
         self.unsaved = self.entries.iter().map(|(name, entry)| entry.encode(*name)).collect();
         self.save().await?;
-        self.delete_oldest(old).await
+        self.delete_oldest(old_record_count).await
     }
 
     /// Writes the unsaved entries to the cluster.
@@ -269,9 +276,9 @@ impl Journal {
                 NewRecord::new(RECORD_KIND, key).index_key(self.index).lifetime(RECORD_LIFETIME);
             let record = record.value(entries.as_flattened().concat());
 
-            let stored = self.tenant.put_record(record, self.timeout).await;
-            stored.context("the import can't record which keys it has copied")?;
-            self.records.push(key);
+            let result = self.tenant.put_record(record, self.timeout).await;
+            result.context("the import can't record which keys it has copied")?;
+            self.record_keys.push(key);
         }
 
         self.unsaved = Vec::new();
@@ -280,10 +287,10 @@ impl Journal {
 
     async fn delete_oldest(&mut self, count: usize) -> Result<()> {
         let delete = |key| self.tenant.delete_record(RECORD_KIND, key, None, self.timeout);
-        for keys in self.records[..count].chunks(SPARE_RECORDS) {
+        for keys in self.record_keys[..count].chunks(SPARE_RECORDS) {
             futures::future::try_join_all(keys.iter().copied().map(delete)).await?;
         }
-        self.records.drain(..count);
+        self.record_keys.drain(..count);
         Ok(())
     }
 }

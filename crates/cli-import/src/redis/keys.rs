@@ -59,7 +59,7 @@ pub async fn read(server: &mut RedisServer, mut names: Vec<Bytes>) -> Result<Vec
     for _ in 0..5 {
         names = read_once(server, names, &mut keys).await?;
         if names.is_empty() {
-            find_field_lifetimes(server, &mut keys).await?;
+            reject_hashes_with_expiring_fields(server, &mut keys).await?;
             return Ok(keys);
         }
     }
@@ -76,18 +76,20 @@ async fn read_once(
     let types = query_keys(server, names.iter().map(|name| command("TYPE", name))).await?;
     let mut plans = Vec::new();
     for (name, reply) in names.into_iter().zip(types) {
-        let Some(RedisAnswer::Word(word)) = reply else { bail!("Redis sent an unexpected reply to TYPE") };
-        let kind = SUPPORTED_TYPES.into_iter().find(|kind| kind.name() == &*word);
-        let kind = kind.ok_or_else(|| UnsupportedKey::Type(word.to_string()));
-        let is_short = name.len() <= KEY_NAME_BYTES_MAX;
-        if &*word != "none" {
-            plans.push((name, if is_short { kind } else { Err(UnsupportedKey::NameTooLong) }));
+        let Some(RedisAnswer::Word(type_name)) = reply else {
+            bail!("Redis sent an unexpected reply to TYPE")
+        };
+        let kind = SUPPORTED_TYPES.into_iter().find(|kind| kind.name() == &*type_name);
+        let kind = kind.ok_or_else(|| UnsupportedKey::Type(type_name.to_string()));
+        let name_fits = name.len() <= KEY_NAME_BYTES_MAX;
+        if &*type_name != "none" {
+            plans.push((name, if name_fits { kind } else { Err(UnsupportedKey::NameTooLong) }));
         }
     }
 
     // Check the lengths first, and exclude oversized keys: reading a huge value would block Redis.
-    let lengths = commands_for(&plans, |kind| read_commands(kind).0);
-    let lengths = query_keys(server, lengths).await?;
+    let length_commands = commands_for(&plans, |kind| read_commands(kind).0);
+    let lengths = query_keys(server, length_commands).await?;
     for (plan, length) in
         plans.iter_mut().map(|plan| &mut plan.1).filter(|plan| plan.is_ok()).zip(lengths)
     {
@@ -105,14 +107,14 @@ async fn read_once(
     let mut values = query_keys(server, reads).await?;
     let expiry_uncertainty = sent_at.elapsed();
 
-    let mut changed = Vec::new();
+    let mut names_to_retry = Vec::new();
     let lifetimes = values.split_off(values.len() - plans.len());
     let mut values = values.into_iter();
     for ((name, plan), lifetime) in plans.into_iter().zip(lifetimes) {
         let value = match plan.map(|kind| (kind, values.next().flatten())) {
             // `WRONGTYPE`: the key's type has changed since `TYPE`.
             Ok((_, None)) => {
-                changed.push(name);
+                names_to_retry.push(name);
                 continue;
             }
             // The key was deleted in the meantime.
@@ -139,11 +141,14 @@ async fn read_once(
         keys.push(Key { name, value, expiry, expiry_uncertainty });
     }
 
-    Ok(changed)
+    Ok(names_to_retry)
 }
 
 /// Marks hashes with expiring fields (Redis 7.4+, Valkey 9+) as unsupported.
-async fn find_field_lifetimes(server: &mut RedisServer, keys: &mut [Key]) -> Result<()> {
+async fn reject_hashes_with_expiring_fields(
+    server: &mut RedisServer,
+    keys: &mut [Key],
+) -> Result<()> {
     let mut hashes = Vec::new();
     let mut commands = Vec::new();
     for key in keys {
@@ -230,7 +235,7 @@ fn parse_value(kind: KeyType, reply: RedisAnswer) -> Option<KeyValue> {
 
     let parts = into_strings(reply)?;
     let (pairs, rest) = parts.as_chunks::<2>();
-    let scored = |[member, score]: &[Bytes; 2]| {
+    let parse_scored_member = |[member, score]: &[Bytes; 2]| {
         Some((member.clone(), std::str::from_utf8(score).ok()?.parse().ok()?))
     };
 
@@ -238,7 +243,9 @@ fn parse_value(kind: KeyType, reply: RedisAnswer) -> Option<KeyValue> {
         (KeyType::List, _) => KeyValue::List(parts.into()),
         (KeyType::Set, _) => KeyValue::Set(parts.into_iter().collect()),
         (KeyType::Hash, []) => KeyValue::Hash(pairs.iter().cloned().map(Into::into).collect()),
-        (KeyType::Sorted, []) => KeyValue::Sorted(pairs.iter().map(scored).collect::<Option<_>>()?),
+        (KeyType::Sorted, []) => {
+            KeyValue::Sorted(pairs.iter().map(parse_scored_member).collect::<Option<_>>()?)
+        }
         _ => return None,
     })
 }

@@ -29,9 +29,9 @@ impl<T: Default> ByPrefix<T> {
 
         let has_capacity =
             |(prefix, max): &(String, usize)| self.0.len() < *max || self.0.contains_key(prefix);
-        let guessed = [(prefix(name, 2), GROUPS_MAX), (prefix(name, 1), 2 * GROUPS_MAX)];
+        let candidates = [(prefix(name, 2), GROUPS_MAX), (prefix(name, 1), 2 * GROUPS_MAX)];
         let group = rule_prefix
-            .or_else(|| guessed.into_iter().find(has_capacity).map(|(prefix, _)| prefix));
+            .or_else(|| candidates.into_iter().find(has_capacity).map(|(prefix, _)| prefix));
         self.0.entry(group.unwrap_or_else(|| OTHER_GROUP.to_owned())).or_default()
     }
 }
@@ -86,9 +86,9 @@ impl Overview {
         let value = match &key.value {
             Ok(value) => value,
             Err(reason) => {
-                let is_size =
+                let is_too_large =
                     matches!(reason, UnsupportedKey::TooLarge | UnsupportedKey::NameTooLong);
-                *if is_size { &mut stats.too_large } else { &mut stats.unsupported } += 1;
+                *if is_too_large { &mut stats.too_large } else { &mut stats.unsupported } += 1;
                 *self.unsupported_reasons.entry(reason.to_string()).or_default() += 1;
                 return;
             }
@@ -141,7 +141,8 @@ impl Overview {
 
         let keys: u64 = self.prefixes.0.values().map(|stats| stats.keys).sum();
         let refused: u64 = self.unsupported_reasons.values().sum();
-        let no_rules = "No session has a user, so no revocation will end one: set redis_subjects.";
+        let no_rules_note =
+            "No session has a user, so no revocation will end one: set redis_subjects.";
         Printout::with_headings(headings)
             .json("result", "DRY_RUN")
             .json("keys", keys)
@@ -152,7 +153,7 @@ impl Overview {
                     .iter()
                     .map(|(reason, count)| format!("{count} can't be copied: {reason}.")),
             )
-            .notes((!has_rules).then_some(no_rules))
+            .notes((!has_rules).then_some(no_rules_note))
             .notes(notes)
             .note(format!("Nothing has changed. {} of {keys} keys can be copied.", keys - refused))
     }
@@ -163,8 +164,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_contains_no_id() {
-        for (name, want) in [
+    fn prefixes_omit_ids_and_group_count_is_limited() {
+        for (name, expected) in [
             ("sess:abcdefghijklmnop", "sess:"),
             ("app:sess:x:y", "app:sess:"),
             (":1:django.contrib.sessions.cache4f7a", ":1:"),
@@ -174,7 +175,7 @@ mod tests {
             ("4f7a0c-11aa-42", OTHER_GROUP),
             ("abcdefghijklmnopqrstuv", OTHER_GROUP),
         ] {
-            assert_eq!(prefix(name.as_bytes(), 2), want);
+            assert_eq!(prefix(name.as_bytes(), 2), expected);
         }
 
         // Add 1,000 distinct two-word prefixes; adding 49 maps the digits to the letters a to j.

@@ -62,11 +62,11 @@ impl Owners {
     pub async fn are_logged_out(&self, sessions: &[(&SubjectId, UnixMs)]) -> Result<Vec<bool>> {
         let mut logged_out = Vec::with_capacity(sessions.len());
         for sessions in sessions.chunks(ACCESS_CHECKS_MAX) {
-            let claims = sessions.iter().map(|(subject, since)| Claims {
+            let claims = sessions.iter().map(|(subject, login_time)| Claims {
                 subject: Some(subject.as_str()),
                 // `check_access` subtracts `ACCESS_SKEW` from the issue time. Add it here to cancel
                 // that out.
-                issued_at: Some(since.plus(ACCESS_SKEW)),
+                issued_at: Some(login_time.plus(ACCESS_SKEW)),
                 ..Claims::default()
             });
             let claims: Vec<_> = claims.collect();

@@ -88,7 +88,7 @@ impl PassCounts {
             "{logged_out} sessions were left out: their users were revoked in Jeton, and they may \
              be older than that. --issued-at gives them a time"
         );
-        let evicted = format!(
+        let eviction_note = format!(
             "{retained} keys vanished while Redis evicted keys or emptied a database. Jeton keeps \
              them, although some may be logouts. Raise maxmemory, and flush nothing during the move"
         );
@@ -114,7 +114,7 @@ impl PassCounts {
             .json("after_restart", self.after_restart)
             .notes(refusals)
             .notes((*logged_out > 0).then_some(logout_note))
-            .notes((*retained > 0).then_some(evicted))
+            .notes((*retained > 0).then_some(eviction_note))
             .notes(self.notes_on_earlier_runs())
             .notes((*expired > 0).then(|| format!("{expired} copies expired before their renewal")))
     }

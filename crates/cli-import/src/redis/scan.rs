@@ -31,14 +31,14 @@ pub struct Page {
 
 /// A cursor over the keys of all shards. Redis may return a key more than once.
 pub struct Scan<'a> {
-    selection: KeyFilter<'a>,
+    key_filter: KeyFilter<'a>,
     shard: usize,
     cursor: Option<String>,
 }
 
 impl<'a> Scan<'a> {
-    pub fn new(selection: KeyFilter<'a>) -> Self {
-        Self { selection, shard: 0, cursor: None }
+    pub fn new(key_filter: KeyFilter<'a>) -> Self {
+        Self { key_filter, shard: 0, cursor: None }
     }
 
     pub async fn next_page(&mut self, source: &mut RedisSource) -> Result<Option<Page>> {
@@ -54,7 +54,7 @@ impl<'a> Scan<'a> {
         self.cursor = next;
 
         let listed = names.len() as u64;
-        names.retain(|name| self.selection.contains(name));
+        names.retain(|name| self.key_filter.contains(name));
         names.sort();
         names.dedup();
         Ok(Some(Page { shard, keys: keys::read(server, names).await?, listed }))

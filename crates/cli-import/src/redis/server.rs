@@ -97,15 +97,16 @@ impl RedisServer {
 
     /// Reconnects, and returns whether the server is still the same process.
     async fn reconnect(&mut self) -> bool {
-        let Ok(mut new) = Self::connect(self.address.clone(), &self.options).await else {
+        let Ok(mut new_server) = Self::connect(self.address.clone(), &self.options).await else {
             return false;
         };
 
-        let is_same = |info: &[u8]| String::from_utf8_lossy(info).contains(&self.run_id);
-        let replies = new.send(&[vec!["INFO", "server"]]).await.unwrap_or_default();
-        let is_same = matches!(&replies[..], [RedisAnswer::Text(info)] if is_same(info));
-        self.connection = new.connection;
-        is_same && !self.run_id.is_empty()
+        let contains_run_id = |info: &[u8]| String::from_utf8_lossy(info).contains(&self.run_id);
+        let replies = new_server.send(&[vec!["INFO", "server"]]).await.unwrap_or_default();
+        let is_same_process =
+            matches!(&replies[..], [RedisAnswer::Text(info)] if contains_run_id(info));
+        self.connection = new_server.connection;
+        is_same_process && !self.run_id.is_empty()
     }
 
     /// Sends one command. Fails on an error reply.

@@ -78,27 +78,27 @@ impl RedisSource {
     pub async fn connect(
         address: Address,
         options: &ConnectOptions,
-        follows: bool,
+        follows_changes: bool,
     ) -> Result<Self> {
-        let mut first = RedisServer::connect(address.clone(), options).await?;
+        let mut seed_server = RedisServer::connect(address.clone(), options).await?;
         let mut source =
             Self { shards: Vec::new(), slots: Vec::new(), other_databases: BTreeMap::new() };
 
         // A one-time import from a standalone primary works without permission for `INFO`.
         let can_read_info =
-            !matches!(first.pipeline(&[vec!["INFO"]]).await?[..], [RedisAnswer::Error(_)]);
-        if !can_read_info && !follows && first.is_standalone_primary().await? {
-            source.shards.push(Shard { server: first, primary: None, identity: None });
+            !matches!(seed_server.pipeline(&[vec!["INFO"]]).await?[..], [RedisAnswer::Error(_)]);
+        if !can_read_info && !follows_changes && seed_server.is_standalone_primary().await? {
+            source.shards.push(Shard { server: seed_server, primary: None, identity: None });
             return Ok(source);
         }
 
-        if first.info().await?.text("cluster_enabled") != "1" {
-            source.add_shard(first, options, follows).await?;
+        if seed_server.info().await?.text("cluster_enabled") != "1" {
+            source.add_shard(seed_server, options, follows_changes).await?;
             return Ok(source);
         }
 
         // This is a Redis Cluster: connect to the primary of each slot range.
-        source.slots = slots(&mut first).await?;
+        source.slots = fetch_slot_map(&mut seed_server).await?;
         let mut endpoints: Vec<_> =
             source.slots.iter().map(|range| (range.1.clone(), range.2)).collect();
         endpoints.sort();
@@ -114,12 +114,12 @@ impl RedisSource {
                 matches!(nodes, RedisAnswer::Text(text) if !text.contains(&b'>')),
                 "the cluster is being resharded: import when that has finished"
             );
-            source.add_shard(server, options, follows).await?;
+            source.add_shard(server, options, follows_changes).await?;
         }
 
         // Read the slot map again from the node that later checks will query, because nodes may
         // report different addresses for each other.
-        source.slots = slots(&mut source.shards[0].server).await?;
+        source.slots = fetch_slot_map(&mut source.shards[0].server).await?;
         Ok(source)
     }
 
@@ -127,7 +127,7 @@ impl RedisSource {
         &mut self,
         mut server: RedisServer,
         options: &ConnectOptions,
-        follows: bool,
+        follows_changes: bool,
     ) -> Result<()> {
         let info = server.info().await?;
         for (db, keys) in info.databases().filter(|(db, _)| *db != u32::from(server.address.db)) {
@@ -136,8 +136,8 @@ impl RedisSource {
 
         let primary = match info.text("role") {
             "slave" => match connect_to_primary(&server, &info, options).await {
-                Err(_) if !follows => None,
-                found => Some(found.context(
+                Err(_) if !follows_changes => None,
+                result => Some(result.context(
                     "only the primary knows which keys were evicted, and this replica's primary \
                      can't be asked with the same login and TLS: name the primary in the URL",
                 )?),
@@ -145,7 +145,7 @@ impl RedisSource {
             _ => None,
         };
 
-        self.shards.push(Shard { server, primary, identity: Some(identity(&info)) });
+        self.shards.push(Shard { server, primary, identity: Some(server_identity(&info)) });
         Ok(())
     }
 
@@ -157,7 +157,8 @@ impl RedisSource {
         }
 
         ensure!(
-            self.slots.is_empty() || slots(&mut self.shards[0].server).await? == self.slots,
+            self.slots.is_empty()
+                || fetch_slot_map(&mut self.shards[0].server).await? == self.slots,
             "the cluster was resharded, or has a new primary: import \
              again when the cluster is stable"
         );
@@ -189,12 +190,12 @@ impl Shard {
         };
         let keys = keys.cast_unsigned();
 
-        let Some(known) = &self.identity else {
+        let Some(initial_identity) = &self.identity else {
             return Ok(Counters { keys, ..Counters::default() });
         };
         let mut info = self.server.info().await?;
         ensure!(
-            identity(&info) == *known,
+            server_identity(&info) == *initial_identity,
             "Redis at {} has restarted, changed its role or migrated keys, so a missing key need \
              not be a logout",
             self.server.address.host_port()
@@ -231,17 +232,20 @@ async fn connect_to_primary(
     let mut primary = RedisServer::connect(address, options).await?;
 
     let primary_info = primary.info().await?;
-    let is_same = primary_info.text("master_replid") == info.text("master_replid");
-    ensure!(is_same && primary_info.text("role") == "master", "the server at that address is not the replica's primary");
+    let has_same_replication_id = primary_info.text("master_replid") == info.text("master_replid");
+    ensure!(
+        has_same_replication_id && primary_info.text("role") == "master",
+        "the server at that address is not the replica's primary"
+    );
     Ok(primary)
 }
 
-fn identity(info: &Info) -> String {
+fn server_identity(info: &Info) -> String {
     let primary = if info.text("role") == "slave" { info.text("master_replid") } else { "" };
     format!("{} {primary} {:?}", info.text("run_id"), info.number("cmdstat_migrate"))
 }
 
-async fn slots(server: &mut RedisServer) -> Result<SlotMap> {
+async fn fetch_slot_map(server: &mut RedisServer) -> Result<SlotMap> {
     use RedisAnswer::{Int, List, Nil, Text};
     let parse_range = |range: &RedisAnswer| {
         let List(range) = range else { return None };

@@ -74,10 +74,10 @@ impl ClusterTarget {
     /// do, because it only advances with writes.
     pub async fn clock(&mut self) -> anyhow::Result<ClusterClock> {
         let replies = self.pipeline(&[vec!["TIME"]]).await?;
-        let number = |text| str::from_utf8(text).ok()?.parse::<u64>().ok();
+        let parse_number = |text| str::from_utf8(text).ok()?.parse::<u64>().ok();
         if let [RedisAnswer::List(time)] = &replies[..]
             && let [RedisAnswer::Text(seconds), RedisAnswer::Text(micros)] = &time[..]
-            && let Some((seconds, micros)) = number(seconds).zip(number(micros))
+            && let Some((seconds, micros)) = parse_number(seconds).zip(parse_number(micros))
         {
             return Ok(ClusterClock(UnixMs(seconds * 1_000 + micros / 1_000), Instant::now()));
         }
@@ -86,12 +86,12 @@ impl ClusterTarget {
 
     /// Pipelines commands that must return integers.
     pub async fn query_integers(&mut self, commands: &[Vec<Bytes>]) -> anyhow::Result<Vec<u64>> {
-        let number = |reply| match reply {
+        let into_integer = |reply| match reply {
             RedisAnswer::Int(number) => Ok(number.unsigned_abs()),
             RedisAnswer::Error(error) => bail!("the cluster refused the keys: {error}"),
             other => bail!("the node returned {other:?}"),
         };
-        self.pipeline(commands).await?.into_iter().map(number).collect()
+        self.pipeline(commands).await?.into_iter().map(into_integer).collect()
     }
 
     /// Returns, for each name, whether the tenant has the key, even if a suspension hides it.
@@ -151,13 +151,14 @@ impl ClusterTarget {
     ) -> std::io::Result<Vec<RedisAnswer>> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
-            none => {
-                let mut new = RedisConnection::log_in(&self.config, &self.tenant).await?;
+            empty_slot => {
+                let mut new_connection =
+                    RedisConnection::log_in(&self.config, &self.tenant).await?;
                 let select = [vec!["SELECT".to_owned(), self.db.to_string()]];
-                if let Some(RedisAnswer::Error(error)) = new.ask(&select).await?.pop() {
+                if let Some(RedisAnswer::Error(error)) = new_connection.ask(&select).await?.pop() {
                     return Err(std::io::Error::other(error.to_string()));
                 }
-                none.insert(new)
+                empty_slot.insert(new_connection)
             }
         };
 

@@ -43,13 +43,13 @@ const ADOPT_SCRIPT: &str =
 /// Wraps a `SET` from [`write_commands`] in a script that calls `JETON.ADOPT` first. The `SET` then
 /// also works if the user is suspended, or if the end of an earlier copy has blocked the key's
 /// name. The script is slower, so only retries use it.
-pub fn with_adoption(set: &[Bytes], since: UnixMs) -> Vec<Bytes> {
+pub fn with_adoption(set: &[Bytes], login_time: UnixMs) -> Vec<Bytes> {
     let script: [Bytes; 5] = [
         "EVAL".into(),
         ADOPT_SCRIPT.into(),
         "1".into(),
         set[1].clone(),
-        since.0.to_string().into(),
+        login_time.0.to_string().into(),
     ];
     [&script[..], set].concat()
 }
@@ -82,19 +82,19 @@ pub fn encode_value(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
 ///
 /// The last reply is `OK` if the key was written, and nil if it was skipped. For a transaction, the
 /// last reply is an array that ends with that result.
-pub fn write(
+pub fn write_commands(
     name: &Bytes,
     value: &KeyValue,
     expiry: Option<Instant>,
-    since: UnixMs,
+    login_time: UnixMs,
     is_update: bool,
 ) -> Vec<Vec<Bytes>> {
-    let (add, arguments) = encode_value(value);
+    let (add_command, arguments) = encode_value(value);
     let ttl = expiry.map(millis_until);
-    let count = match value {
+    let element_count = match value {
         KeyValue::Text(_) => {
             let ttl = ttl.into_iter().flat_map(|ttl| ["PX".into(), ttl]);
-            let set = command(add, name).into_iter().chain(arguments).chain(ttl);
+            let set = command(add_command, name).into_iter().chain(arguments).chain(ttl);
             return vec![set.chain([if is_update { "XX" } else { "NX" }.into()]).collect()];
         }
         KeyValue::List(_) | KeyValue::Set(_) => arguments.len(),
@@ -110,14 +110,15 @@ pub fn write(
         u8::from(is_update).to_string().into(),
         ttl.unwrap_or_default(),
     ]);
-    script.extend([read_commands(value.kind()).0.into(), count.to_string().into()]);
-    script.extend([since.0.to_string().into(), add.into()]);
+    script.extend([read_commands(value.kind()).0.into(), element_count.to_string().into()]);
+    script.extend([login_time.0.to_string().into(), add_command.into()]);
     script.extend_from_slice(parts.pop().unwrap_or_default());
     if parts.is_empty() {
         return vec![script];
     }
 
     // For a large collection, add the earlier chunks first, in the same transaction.
-    let parts = parts.into_iter().map(|part| [&command(add, &DRAFT_KEY.into()), part].concat());
+    let parts =
+        parts.into_iter().map(|part| [&command(add_command, &DRAFT_KEY.into()), part].concat());
     [vec!["MULTI".into()]].into_iter().chain(parts).chain([script, vec!["EXEC".into()]]).collect()
 }

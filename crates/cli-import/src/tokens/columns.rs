@@ -67,9 +67,9 @@ struct ColumnStats {
     /// Whether another column of the same row maps to the same field with a better [`Rank`]. This
     /// column is then not read.
     is_outranked: bool,
-    values: u64,
+    non_empty_count: u64,
     /// The number of values that mean "refresh token".
-    refresh_values: u64,
+    refresh_type_count: u64,
     has_dates: bool,
     /// Whether a value is a word like `revoked`, or JSON with such a member.
     has_states: bool,
@@ -105,7 +105,7 @@ pub struct Columns {
 impl ColumnSurvey {
     pub fn add(&mut self, row: &Row, overrides: &ColumnOverrides<'_>) -> Result<(), String> {
         self.rows += 1;
-        let mut indexes = Vec::with_capacity(row.cells.len());
+        let mut mapped_columns = Vec::with_capacity(row.cells.len());
         for (name, value) in &row.cells {
             let index = *self.indexes.entry(Arc::clone(name)).or_insert(self.columns.len());
             if index == self.columns.len() {
@@ -113,20 +113,21 @@ impl ColumnSurvey {
             }
             self.columns[index].add(value, &mut self.date_orders);
             if let ColumnKind::Field(field, rank) = &self.columns[index].meaning {
-                indexes.push((index, field.group().clone(), *rank));
+                mapped_columns.push((index, field.ranking_group().clone(), *rank));
             }
         }
 
         // If several columns map to one field, use only the best-ranked ones. State columns don't
         // compete, because each of them can end a token.
-        for (index, field, rank) in indexes.iter().filter(|(_, field, _)| !field.is_state()) {
+        for (index, field, rank) in mapped_columns.iter().filter(|(_, field, _)| !field.is_state())
+        {
             // An expiry column given by `--column` doesn't displace other expiry columns. The
             // earliest expiry wins, so reading them all can only shorten a token's lifetime.
             let is_additive =
-                |better: &Rank| *better == Rank::Explicit && *field == Field::ExpiresAt;
-            let has_better = indexes
-                .iter()
-                .any(|(_, other, better)| other == field && better < rank && !is_additive(better));
+                |other_rank: &Rank| *other_rank == Rank::Explicit && *field == Field::ExpiresAt;
+            let has_better = mapped_columns.iter().any(|(_, other, other_rank)| {
+                other == field && other_rank < rank && !is_additive(other_rank)
+            });
             self.columns[*index].is_outranked |= has_better;
         }
 
@@ -164,8 +165,11 @@ impl ColumnSurvey {
         for column in &self.columns {
             match column.meaning_in(columns.framework, overrides) {
                 ColumnKind::Field(field, _) if !column.is_outranked => {
-                    let is_marking = field == Field::Type && column.refresh_values > 0;
-                    columns.type_columns.extend(is_marking.then(|| Arc::clone(&column.name)));
+                    let marks_refresh_tokens =
+                        field == Field::Type && column.refresh_type_count > 0;
+                    columns
+                        .type_columns
+                        .extend(marks_refresh_tokens.then(|| Arc::clone(&column.name)));
                     columns.fields.insert(Arc::clone(&column.name), field);
                 }
                 meaning => {
@@ -197,24 +201,32 @@ impl ColumnSurvey {
     /// Checks that the file contains the tokens that clients present, or their SHA-256 digests.
     fn check_tokens(&self, columns: &Columns) -> Result<(), String> {
         let has_tokens = |column: &&ColumnStats| {
-            columns.fields.get(&column.name).is_some_and(|field| *field.group() == Field::Token)
+            columns
+                .fields
+                .get(&column.name)
+                .is_some_and(|field| *field.ranking_group() == Field::Token)
         };
-        let tokens = self.columns.iter().find(has_tokens);
+        let token_column = self.columns.iter().find(has_tokens);
 
         // Trust a column that the user has chosen with `--column`.
-        if tokens
+        if token_column
             .is_some_and(|column| matches!(column.meaning, ColumnKind::Field(_, Rank::Explicit)))
         {
             return Ok(());
         }
 
-        match (columns.framework, tokens) {
+        match (columns.framework, token_column) {
             (Some(Framework { name, unsupported_reason: Some(obstacle), .. }), _) => {
                 Err(format!("it is a table of {name}. {obstacle}"))
             }
             (
                 Some(Framework { name, quirk: Some(Quirk::NonExpiringMaybeHashed), .. }),
-                Some(ColumnStats { name: column, has_non_hash_value: false, values: 1.., .. }),
+                Some(ColumnStats {
+                    name: column,
+                    has_non_hash_value: false,
+                    non_empty_count: 1..,
+                    ..
+                }),
             ) => Err(format!(
                 "it is a table of {name}, whose tokens look like SHA-256 hashes. If \
                  hash_token_secrets is on, add --column digest={column}. If not, add --column \
@@ -244,8 +256,8 @@ impl ColumnStats {
             name: Arc::clone(name),
             meaning,
             is_outranked: false,
-            values: 0,
-            refresh_values: 0,
+            non_empty_count: 0,
+            refresh_type_count: 0,
             has_dates: false,
             has_states: false,
             has_non_hash_value: false,
@@ -257,8 +269,8 @@ impl ColumnStats {
             return;
         }
 
-        self.values += 1;
-        self.refresh_values += u64::from(values::is_refresh_type(value));
+        self.non_empty_count += 1;
+        self.refresh_type_count += u64::from(values::is_refresh_type(value));
         match &self.meaning {
             ColumnKind::Field(Field::Token, _) => {
                 self.has_non_hash_value |=
@@ -292,15 +304,17 @@ impl ColumnStats {
         overrides: &ColumnOverrides<'_>,
     ) -> ColumnKind {
         let name = normalize(self.name.split('.').next().unwrap_or_default());
-        let is_chosen = overrides.ignored.iter().any(|ignored| normalize(ignored) == name)
+        let is_set_by_flag = overrides.ignored.iter().any(|ignored| normalize(ignored) == name)
             || matches!(self.meaning, ColumnKind::Field(_, Rank::Explicit));
-        let is_needed = name == "accesstokenid" && self.values > 0;
+        let is_access_token_link = name == "accesstokenid" && self.non_empty_count > 0;
 
-        match framework.filter(|_| !is_chosen) {
+        match framework.filter(|_| !is_set_by_flag) {
             Some(framework) if framework.ignored_columns.contains(&&*name) => {
                 ColumnKind::Irrelevant
             }
-            Some(Framework { quirk: Some(Quirk::NeedsAccessToken), .. }) if is_needed => {
+            Some(Framework { quirk: Some(Quirk::NeedsAccessToken), .. })
+                if is_access_token_link =>
+            {
                 ColumnKind::Field(Field::Required, Rank::Common)
             }
             _ => self.meaning.clone(),
@@ -317,14 +331,17 @@ impl ColumnStats {
         match meaning {
             // A column such as `revoked_by` only adds detail to a revocation column that is read.
             ColumnKind::PossibleState if is_detail && columns.has(&Field::Revoked) => false,
-            ColumnKind::PossibleState => self.values > 0,
+            ColumnKind::PossibleState => self.non_empty_count > 0,
             // A date that only some rows have may be a revocation time. If the file has no expiry
             // column, any date may be the expiry.
-            ColumnKind::Unknown if self.has_dates => self.values < rows || !columns.has_expiry(),
+            ColumnKind::Unknown if self.has_dates => {
+                self.non_empty_count < rows || !columns.has_expiry()
+            }
             ColumnKind::Unknown => {
                 // If only some rows say "refresh token", the column may hold token types. A grant
                 // type is exempt, because refresh tokens come from several grant types.
-                let has_types = (1..rows).contains(&self.refresh_values) && !name.contains("grant");
+                let has_types =
+                    (1..rows).contains(&self.refresh_type_count) && !name.contains("grant");
                 self.has_states || has_types
             }
             ColumnKind::Field(..) | ColumnKind::Irrelevant => false,

@@ -49,26 +49,26 @@ pub fn next_row(
 ) -> Result<Option<CsvRow>, String> {
     let mut row = RowBuilder::default();
     let mut line = lines.number;
-    let mut bytes = 0;
+    let mut row_bytes = 0;
     while let Some(text) = lines.next_line()? {
         row.push_line(&text, separator);
-        bytes += text.len();
-        if row.is_quoted && bytes > LINE_BYTES_MAX {
+        row_bytes += text.len();
+        if row.is_inside_quotes && row_bytes > LINE_BYTES_MAX {
             break;
         }
 
         // A line break inside quotes belongs to the cell, so the row continues on the next line.
-        if !row.is_quoted {
+        if !row.is_inside_quotes {
             let cells = std::mem::take(&mut row).finish();
             if !is_decoration(&cells) {
                 return Ok(Some(CsvRow { line, cells, is_terminated: text.ends_with('\n') }));
             }
             line = lines.number;
-            bytes = 0;
+            row_bytes = 0;
         }
     }
 
-    if row.is_quoted {
+    if row.is_inside_quotes {
         Err(format!("the quotation mark in line {line} is never closed"))
     } else {
         Ok(None)
@@ -78,13 +78,13 @@ pub fn next_row(
 /// Returns whether a row is blank, or is a table border or a "(2 rows)" footer as printed by `psql`
 /// and `mysql`.
 fn is_decoration(cells: &[String]) -> bool {
-    let is_rule =
+    let is_border =
         |cell: &String| cell.chars().all(|c| c.is_whitespace() || "-+─┼├┤└┴┘".contains(c));
-    let is_count = |cell: &str| {
+    let is_row_count = |cell: &str| {
         let count = cell.strip_prefix('(').and_then(|rest| rest.split_once(" row"));
         count.is_some_and(|(count, _)| count.parse::<u64>().is_ok())
     };
-    cells.iter().all(is_rule) || matches!(cells, [only] if is_count(only))
+    cells.iter().all(is_border) || matches!(cells, [only] if is_row_count(only))
 }
 
 /// A row whose lines are still being read.
@@ -92,21 +92,21 @@ fn is_decoration(cells: &[String]) -> bool {
 struct RowBuilder {
     cells: Vec<String>,
     cell: String,
-    is_quoted: bool,
+    is_inside_quotes: bool,
 }
 
 impl RowBuilder {
     fn push_line(&mut self, line: &str, separator: char) {
         let mut characters = line.chars().peekable();
         while let Some(character) = characters.next() {
-            match (self.is_quoted, character) {
+            match (self.is_inside_quotes, character) {
                 // A doubled quotation mark stands for a literal one.
                 (true, '"') if characters.next_if_eq(&'"').is_some() => self.cell.push('"'),
-                (true, '"') => self.is_quoted = false,
+                (true, '"') => self.is_inside_quotes = false,
                 (true, other) => self.cell.push(other),
                 (false, '"') if self.cell.trim_end().is_empty() => {
                     self.cell.clear();
-                    self.is_quoted = true;
+                    self.is_inside_quotes = true;
                 }
                 (false, '\n') => {}
                 (false, other) if other == separator => {

@@ -40,7 +40,7 @@ impl DateOrder {
     /// other dates.
     pub fn infer(text: &str) -> Option<Self> {
         let (date, _) = split_date(text);
-        match numbers(date, &['/', '-'])? {
+        match parse_date_numbers(date, &['/', '-'])? {
             [13..=31, ..=12, 1_000..3_000] => Some(Self::Dmy),
             [..=12, 13..=31, 1_000..3_000] => Some(Self::Mdy),
             _ => None,
@@ -52,8 +52,10 @@ impl DateOrder {
 pub fn is_date(text: &str) -> bool {
     // Accept dots only in texts as long as `01.02.2027`, so that a version number such as
     // `1.2.2027` is not mistaken for a date.
-    let numbers =
-        numbers(split_date(text).0, if text.len() < 10 { &['-', '/'] } else { &['-', '/', '.'] });
+    let numbers = parse_date_numbers(
+        split_date(text).0,
+        if text.len() < 10 { &['-', '/'] } else { &['-', '/', '.'] },
+    );
     matches!(numbers, Some([2_001..3_000, 1..=12, 1..=31] | [1..=31, 1..=31, 2_001..3_000]))
 }
 
@@ -83,8 +85,8 @@ pub fn parse(text: &str, order: Option<DateOrder>) -> Result<FileTime, &'static 
 
 fn parse_unix_time(digits: &str) -> Result<i64, &'static str> {
     let plausible = time::parse(digits).ok().filter(|timestamp| timestamp.0 < UNIX_MS_MAX);
-    let too_late = "is after 2200: write Unix seconds or milliseconds, not a finer unit";
-    plausible.map(|timestamp| timestamp.0.cast_signed()).ok_or(too_late)
+    let too_late_error = "is after 2200: write Unix seconds or milliseconds, not a finer unit";
+    plausible.map(|timestamp| timestamp.0.cast_signed()).ok_or(too_late_error)
 }
 
 /// Parses a date with an optional time. Returns Unix milliseconds and a flag that is `false` if the
@@ -118,12 +120,13 @@ fn parse_date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), 
 
     let timestamp =
         DateTime::parse_from_str(&format!("{local}{offset}"), "%Y-%m-%d %H:%M:%S%.f%#z");
-    let unknown = "has an unknown time zone: export it in UTC, or with an offset like +01:00";
-    Ok((timestamp.map_err(|_| unknown)?.timestamp_millis(), true))
+    let unknown_zone_error =
+        "has an unknown time zone: export it in UTC, or with an offset like +01:00";
+    Ok((timestamp.map_err(|_| unknown_zone_error)?.timestamp_millis(), true))
 }
 
 fn parse_date(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'static str> {
-    let Some([first, second, third]) = numbers(text, &['-', '/', '.']) else {
+    let Some([first, second, third]) = parse_date_numbers(text, &['-', '/', '.']) else {
         // The month may be a name, as in `15-Jan-27`.
         let patterns = ["%d-%b-%y", "%d-%b-%Y"];
         return patterns
@@ -163,7 +166,7 @@ fn split_date(text: &str) -> (&str, &str) {
 }
 
 /// Parses exactly three numbers that are divided by any of `separators`.
-fn numbers(date: &str, separators: &[char]) -> Option<[u32; 3]> {
+fn parse_date_numbers(date: &str, separators: &[char]) -> Option<[u32; 3]> {
     let mut parts = date.split(separators).map(|part| part.parse().ok());
     let numbers = [parts.next()??, parts.next()??, parts.next()??];
     parts.next().is_none().then_some(numbers)

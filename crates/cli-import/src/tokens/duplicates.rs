@@ -20,7 +20,7 @@ const PARTITION_BYTES_MAX: usize = 256 << 10;
 
 /// The expiry in the sort key of a revoked or expired row. It is zero, so that such a row sorts
 /// before the other rows of its token.
-const ENDED: u64 = 0;
+const ENDED_ROW_EXPIRY: u64 = 0;
 
 /// A row's sort key, as big-endian numbers: both halves of its digest, its expiry, its issue time,
 /// a hash of its owners, and its index in the file.
@@ -51,14 +51,14 @@ impl DuplicateFinder {
     }
 
     pub fn add(&mut self, index: usize, content: &RowContent) -> io::Result<()> {
-        let (digest, end, issued, owner) = match content {
+        let (digest, expiry, issued, owner) = match content {
             RowContent::Active(entry) => (
                 entry.digest,
                 entry.expires_at.unwrap_or(NEVER).0,
                 entry.issued_at.unwrap_or_default().0,
                 self.owner_hasher.hash_one((&entry.subject, &entry.client, &entry.device)),
             ),
-            RowContent::Skipped(_, Some(digest)) => (*digest, ENDED, 0, 0),
+            RowContent::Skipped(_, Some(digest)) => (*digest, ENDED_ROW_EXPIRY, 0, 0),
             RowContent::Skipped(_, None) => return Ok(()),
         };
 
@@ -66,7 +66,8 @@ impl DuplicateFinder {
         let digest = digest.expose();
         let partition = &mut self.partitions[usize::from(digest[0]) % PARTITION_COUNT];
         partition.write_all(&digest[..])?;
-        partition.write_all([end, issued, owner, index as u64].map(u64::to_be_bytes).as_flattened())
+        partition
+            .write_all([expiry, issued, owner, index as u64].map(u64::to_be_bytes).as_flattened())
     }
 
     pub fn finish(self) -> io::Result<Duplicates> {
@@ -96,8 +97,8 @@ impl Duplicates {
     /// Takes the sorted rows of one token, and marks all but the first as duplicates. Marks all
     /// rows if they are active but name different owners.
     fn resolve(&mut self, rows: &[SortKey]) {
-        let [[_, _, end, _, owner, _], others @ ..] = rows else { return };
-        let (reason, overridden) = if u64::from_be_bytes(*end) == ENDED {
+        let [[_, _, expiry, _, owner, _], others @ ..] = rows else { return };
+        let (reason, overridden) = if u64::from_be_bytes(*expiry) == ENDED_ROW_EXPIRY {
             (DuplicateKind::Ended, others)
         } else if others.iter().all(|[.., other, _]| other == owner) {
             (DuplicateKind::Repeated, others)

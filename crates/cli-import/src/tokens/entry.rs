@@ -76,10 +76,10 @@ impl RowParser {
     /// Fails if the file has issue times, but neither the file nor `--lifetime` tells when tokens
     /// expire.
     pub fn check_lifetime(&self) -> Result<(), String> {
-        let issued = self.columns.fields.iter().find(|(_, field)| **field == Field::IssuedAt);
-        let is_known = self.columns.has_expiry() || self.columns.has(&Field::Lifetime);
-        match issued {
-            Some((column, _)) if !is_known && self.lifetime.is_none() => Err(format!(
+        let issue_column = self.columns.fields.iter().find(|(_, field)| **field == Field::IssuedAt);
+        let is_expiry_known = self.columns.has_expiry() || self.columns.has(&Field::Lifetime);
+        match issue_column {
+            Some((column, _)) if !is_expiry_known && self.lifetime.is_none() => Err(format!(
                 "its column \"{column}\" says when tokens were issued, but none says when they \
                  expire. Add their lifetime in the old server, as in --lifetime 30d, or --lifetime \
                  unlimited"
@@ -112,34 +112,35 @@ impl RowParser {
             return Ok(RowContent::Skipped(SkipReason::NoRefreshToken, None));
         }
 
-        let end = match self.evaluate_states(&cells)? {
+        let state_expiry = match self.evaluate_states(&cells)? {
             Err(reason) => return Ok(RowContent::Skipped(reason, digest.ok().flatten())),
             Ok(end) => end,
         };
 
         let issued_at = self.issued_at(&cells)?;
         let mut entry =
-            self.entry(&cells, digest?.ok_or("it has neither a token nor a digest")?)?;
+            self.build_entry(&cells, digest?.ok_or("it has neither a token nor a digest")?)?;
 
         // The earliest of all known expiry times applies.
         let jwt_expiry =
             unique_value(&cells, &Field::Token)?.and_then(values::jwt_expiry).unwrap_or(NEVER);
-        let end = end.min(jwt_expiry).min(self.expires_at(&cells, issued_at)?);
-        if end <= self.now {
+        let token_expiry = state_expiry.min(jwt_expiry).min(self.expires_at(&cells, issued_at)?);
+        if token_expiry <= self.now {
             // Returning the digest revokes the token if it was imported before. Do that only if the
             // expiry comes from the file, so that a mistyped `--lifetime` can't revoke tokens.
-            let is_explicit =
+            let is_expiry_from_file =
                 self.lifetime.is_none() || non_empty_cells(&cells, &Field::ExpiresAt).count() > 0;
             return Ok(RowContent::Skipped(
                 SkipReason::Expired,
-                is_explicit.then_some(entry.digest),
+                is_expiry_from_file.then_some(entry.digest),
             ));
         }
 
         // With `--idle`, the family outlives this token's expiry, unless a revocation is scheduled.
-        let end = if self.is_sliding { self.scheduled_revocation(cells)? } else { end };
-        entry.expires_at = Some(end).filter(|end| *end != NEVER);
-        entry.issued_at = issued_at.map(|(_, timestamp)| self.earliest(timestamp));
+        let family_expiry =
+            if self.is_sliding { self.scheduled_revocation(cells)? } else { token_expiry };
+        entry.expires_at = Some(family_expiry).filter(|end| *end != NEVER);
+        entry.issued_at = issued_at.map(|(_, timestamp)| self.earliest_utc(timestamp));
         Ok(RowContent::Active(Box::new(entry)))
     }
 
@@ -152,7 +153,7 @@ impl RowParser {
     }
 
     /// Builds the entry, leaving its timestamps unset.
-    fn entry(&self, cells: &[Cell<'_>], digest: OpaqueDigest) -> Result<TokenEntry, String> {
+    fn build_entry(&self, cells: &[Cell<'_>], digest: OpaqueDigest) -> Result<TokenEntry, String> {
         let subject = unique_value(cells, &Field::Subject)?;
         let subject =
             subject.ok_or("it names no subject: add a column, or --column subject=NAME")?;
@@ -227,9 +228,9 @@ impl RowParser {
     /// Evaluates one state cell. See [`Self::evaluate_states`] for the meaning of the result.
     fn evaluate_state(&self, cell: Cell<'_>) -> Result<Result<UnixMs, SkipReason>, String> {
         let Cell { column, field, value } = cell;
-        let ended =
+        let skip_reason =
             if *field == Field::Expired { SkipReason::Expired } else { SkipReason::Revoked };
-        let unknown = |hint: &str| {
+        let unknown_value_error = |hint: &str| {
             // Quote the value only if it is too short to be a token.
             let value = if value.len() < OPAQUE_BYTES_MIN {
                 format!("\"{value}\"")
@@ -240,13 +241,16 @@ impl RowParser {
         };
 
         let has_ended = match (field, values::parse_bool(value)) {
-            (Field::Active, flag) => !flag.ok_or_else(|| unknown("write true or false"))?,
+            (Field::Active, flag) => {
+                !flag.ok_or_else(|| unknown_value_error("write true or false"))?
+            }
             (Field::Status, _) => {
                 let hint = format!(
                     "write active or revoked. If 1 means active, add --column active={column}. If \
                      the column is about something else, add --ignore {column}"
                 );
-                let status = values::parse_status(value).ok_or_else(|| unknown(&hint))?;
+                let status =
+                    values::parse_status(value).ok_or_else(|| unknown_value_error(&hint))?;
                 return Ok(status.map_or(Ok(NEVER), Err));
             }
             // Keycloak's offline tokens are refresh tokens, too.
@@ -257,7 +261,7 @@ impl RowParser {
                         .any(|keyword| normalize(value).contains(keyword)) =>
             {
                 let hint = format!("export only refresh tokens, or add --ignore {column}");
-                return Err(unknown(&hint));
+                return Err(unknown_value_error(&hint));
             }
             (Field::Type, _) => false,
             (Field::Required, _) => value.is_empty(),
@@ -265,11 +269,11 @@ impl RowParser {
             (_, Some(flag)) => flag,
             _ if values::is_null_time(value) => false,
             (Field::ReplacedBy, _) if values::is_placeholder(value) => {
-                return Err(unknown("leave it empty if the token has no successor"));
+                return Err(unknown_value_error("leave it empty if the token has no successor"));
             }
             (Field::ReplacedBy, _) => true,
             (Field::Expired, _) => return self.parse_time(cell).map(Ok),
-            _ => match dates::parse(value, self.order()) {
+            _ => match dates::parse(value, self.effective_date_order()) {
                 // A time in the future is a scheduled revocation. It must be further ahead than any
                 // time zone offset, or it could be a past revocation in local time.
                 Ok(FileTime::Exact(timestamp) | FileTime::Local(timestamp))
@@ -279,29 +283,29 @@ impl RowParser {
                 }
                 parsed if parsed.is_ok() || dates::is_date(value) => true,
                 _ => {
-                    return Err(unknown(
+                    return Err(unknown_value_error(
                         "write true, false or a time from 2001 on, or leave it empty",
                     ));
                 }
             },
         };
 
-        Ok(if has_ended { Err(ended) } else { Ok(NEVER) })
+        Ok(if has_ended { Err(skip_reason) } else { Ok(NEVER) })
     }
 
     /// Returns the row's earliest issue time, and its column.
     fn issued_at<'a>(&self, cells: &[Cell<'a>]) -> Result<Option<(&'a str, FileTime)>, String> {
         let mut times = Vec::new();
         for Cell { column, value, .. } in non_empty_cells(cells, &Field::IssuedAt) {
-            let timestamp = dates::parse(value, self.order())
+            let timestamp = dates::parse(value, self.effective_date_order())
                 .map_err(|reason| format!("\"{column}\" {reason}"))?;
-            if self.earliest(timestamp) > self.now.plus(CLOCK_SKEW_MAX) {
+            if self.earliest_utc(timestamp) > self.now.plus(CLOCK_SKEW_MAX) {
                 return Err(format!("\"{column}\" is in the future: is its time zone right?"));
             }
             times.push((column, timestamp));
         }
 
-        let first = times.into_iter().min_by_key(|(_, timestamp)| self.earliest(*timestamp));
+        let first = times.into_iter().min_by_key(|(_, timestamp)| self.earliest_utc(*timestamp));
         Ok(first.or(self.issued_at.map(|timestamp| ("--issued-at", FileTime::Exact(timestamp)))))
     }
 
@@ -326,23 +330,23 @@ impl RowParser {
         let lifetime = row_lifetime.or(self.lifetime).filter(|lifetime| *lifetime != Duration::MAX);
         let Some(lifetime) = lifetime else { return Ok(NEVER) };
 
-        let from = match issued_at {
+        let lifetime_start = match issued_at {
             Some((column, timestamp)) => self.to_utc(column, timestamp)?,
             None if row_lifetime.is_some() || self.columns.has(&Field::IssuedAt) => {
                 return Err("it has a lifetime, but no time of issue: add --issued-at".to_owned());
             }
             None => self.now,
         };
-        Ok(UnixMs(from.0.saturating_add(millis(lifetime))))
+        Ok(UnixMs(lifetime_start.0.saturating_add(millis(lifetime))))
     }
 
-    fn order(&self) -> Option<DateOrder> {
+    fn effective_date_order(&self) -> Option<DateOrder> {
         self.date_order.or(self.columns.date_order)
     }
 
     fn parse_time(&self, Cell { column, value, .. }: Cell<'_>) -> Result<UnixMs, String> {
-        let timestamp =
-            dates::parse(value, self.order()).map_err(|reason| format!("\"{column}\" {reason}"))?;
+        let timestamp = dates::parse(value, self.effective_date_order())
+            .map_err(|reason| format!("\"{column}\" {reason}"))?;
         self.to_utc(column, timestamp)
     }
 
@@ -356,7 +360,7 @@ impl RowParser {
     }
 
     /// Returns the earliest UTC time that `timestamp` can mean if its time zone is unknown.
-    fn earliest(&self, timestamp: FileTime) -> UnixMs {
+    fn earliest_utc(&self, timestamp: FileTime) -> UnixMs {
         match timestamp {
             FileTime::Local(timestamp) if !self.utc => timestamp.minus(UTC_OFFSET_MAX),
             FileTime::Exact(timestamp) | FileTime::Local(timestamp) => timestamp,

@@ -16,10 +16,13 @@ pub struct LineReader<R> {
 
 impl<R: BufRead> LineReader<R> {
     pub fn new(mut reader: R) -> Result<Self, String> {
-        let first = reader.fill_buf().map_err(|error| error.to_string())?;
+        let first_bytes = reader.fill_buf().map_err(|error| error.to_string())?;
         // Old Mac programs end lines with a carriage return alone.
-        let terminator =
-            if first.contains(&b'\r') && !first.contains(&b'\n') { b'\r' } else { b'\n' };
+        let terminator = if first_bytes.contains(&b'\r') && !first_bytes.contains(&b'\n') {
+            b'\r'
+        } else {
+            b'\n'
+        };
         Ok(Self { reader, terminator, number: 1 })
     }
 

@@ -147,7 +147,7 @@ impl Field {
 
     /// Returns the field within which columns compete by [`Rank`]. `Digest` maps to `Token`,
     /// because both identify the token. Every other field maps to itself.
-    pub fn group(&self) -> &Self {
+    pub fn ranking_group(&self) -> &Self {
         if *self == Self::Digest { &Self::Token } else { self }
     }
 }
@@ -174,7 +174,7 @@ pub fn classify(name: &str) -> ColumnKind {
 
     let normalized = normalize(name);
     let after_refresh = normalized.strip_prefix("refresh");
-    let found = match after_refresh.map(|rest| rest.trim_start_matches("token")) {
+    let matched_field = match after_refresh.map(|rest| rest.trim_start_matches("token")) {
         Some("expiresin" | "ttl" | "lifetime") => Some(Field::Lifetime),
         // Spring stores the token's invalidation flag in this column.
         Some("metadata") => Some(Field::Revoked),
@@ -184,7 +184,7 @@ pub fn classify(name: &str) -> ColumnKind {
     let has_prefix = |list: &[&str]| list.iter().any(|prefix| normalized.starts_with(prefix));
     let is_exact =
         after_refresh.is_some() || ["subject", "sub", "client", "clientid"].contains(&&*normalized);
-    match found {
+    match matched_field {
         Some(field) => ColumnKind::Field(field, if is_exact { Rank::Exact } else { Rank::Common }),
         None if has_prefix(&OTHER_TOKEN_PREFIXES) => ColumnKind::Irrelevant,
         None if has_prefix(&USAGE_PREFIXES) && !has_state_substring(&normalized) => {
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn column_names_are_classified_in_common_spellings() {
-        for (want, names) in [
+        for (expected, names) in [
             ("token", "token,Refresh Token,refresh_token_value,refreshToken"),
             ("digest", "sha256,token_hash,refreshTokenSha256,token_checksum"),
             ("subject", "sub,User ID,resource_owner_id,principal_name"),
@@ -265,11 +265,11 @@ mod tests {
             ("Unknown", "id,scope,consumer_key,real_estate,user_agent,interactive,user_date"),
         ] {
             for name in names.split(',') {
-                let found = match classify(name) {
+                let actual = match classify(name) {
                     ColumnKind::Field(field, _) => field.to_string(),
                     other => format!("{other:?}"),
                 };
-                assert_eq!(found, want, "{name}");
+                assert_eq!(actual, expected, "{name}");
             }
         }
     }

@@ -51,13 +51,13 @@ pub struct ImportReport {
     repeated: usize,
     logged_out: usize,
     /// The number of previously imported tokens that this import has revoked.
-    ended: usize,
+    newly_revoked: usize,
     /// The number of active tokens whose expiry is brought forward by the tenant's maximum family
     /// lifetime.
     pub shortened: usize,
     /// Whether a token's expiry in the file becomes the expiry of its whole family, which happens
     /// without `--idle`.
-    pub ends_successors: bool,
+    pub expiry_limits_family: bool,
     pub invalid: usize,
     problems: Vec<RowError>,
     reasons: BTreeMap<String, usize>,
@@ -104,7 +104,7 @@ impl ImportReport {
             }
             TokenOutcome::Expired => self.expired += 1,
             TokenOutcome::LoggedOut => self.logged_out += 1,
-            TokenOutcome::Ended => self.ended += 1,
+            TokenOutcome::Ended => self.newly_revoked += 1,
             TokenOutcome::Refused(reason) => self.add_problem(line, reason),
         }
     }
@@ -122,7 +122,7 @@ impl ImportReport {
     /// Returns whether no row failed, and at least one token was imported, already existed, or was
     /// revoked.
     pub fn is_success(&self) -> bool {
-        self.invalid == 0 && self.imported + self.existing + self.ended > 0
+        self.invalid == 0 && self.imported + self.existing + self.newly_revoked > 0
     }
 
     /// Prints the errors of individual rows to standard error, and then the report. Returns the
@@ -166,19 +166,19 @@ impl ImportReport {
     }
 
     /// Returns the result code and the summary line.
-    fn result(&self, outcome: ImportOutcome) -> (&'static str, String) {
+    fn summarize(&self, outcome: ImportOutcome) -> (&'static str, String) {
         let Self { rows, imported, invalid, .. } = self;
-        let nothing = |reason: &str| format!("Nothing was imported: {reason}.");
-        let failed = format!("{invalid} of {rows} rows are wrong");
+        let nothing_imported = |reason: &str| format!("Nothing was imported: {reason}.");
+        let failure_summary = format!("{invalid} of {rows} rows are wrong");
 
         match outcome {
-            _ if *rows == 0 => ("EMPTY", nothing("the file has no rows")),
+            _ if *rows == 0 => ("EMPTY", nothing_imported("the file has no rows")),
             ImportOutcome::AlreadyImported => (
                 "ALREADY",
                 "This file was imported before: nothing has changed. --again imports it once more."
                     .to_owned(),
             ),
-            ImportOutcome::Stopped => ("STOPPED", nothing(&failed)),
+            ImportOutcome::Stopped => ("STOPPED", nothing_imported(&failure_summary)),
             ImportOutcome::DryRun => (
                 "DRY_RUN",
                 format!(
@@ -187,13 +187,14 @@ impl ImportReport {
                 ),
             ),
             ImportOutcome::Imported if *invalid > 0 && *imported == 0 => {
-                ("FAILED", nothing(&failed))
+                ("FAILED", nothing_imported(&failure_summary))
             }
-            ImportOutcome::Imported if *invalid > 0 => {
-                ("INCOMPLETE", format!("The import is incomplete: {failed}. Their lines say why."))
-            }
+            ImportOutcome::Imported if *invalid > 0 => (
+                "INCOMPLETE",
+                format!("The import is incomplete: {failure_summary}. Their lines say why."),
+            ),
             ImportOutcome::Imported if !self.is_success() => {
-                ("NONE_ACTIVE", nothing("the file contains no active refresh token"))
+                ("NONE_ACTIVE", nothing_imported("the file contains no active refresh token"))
             }
             ImportOutcome::Imported if self.existing_ended > 0 => (
                 "IMPORTED",
@@ -221,8 +222,8 @@ impl ImportReport {
             ("wrong", "wrong", self.invalid),
         ];
 
-        let (result, mut last_line) = self.result(outcome);
-        if let ended @ 1.. = self.ended {
+        let (result, mut last_line) = self.summarize(outcome);
+        if let ended @ 1.. = self.newly_revoked {
             let verb = if is_dry_run { "would be" } else { "are now" };
             last_line += &format!(
                 " {ended} imported tokens {verb} revoked, since the file shows them as ended."
@@ -231,8 +232,8 @@ impl ImportReport {
 
         let mut printout = Printout::result(result);
         for (name, label, count) in counts {
-            let done = if name == "imported" && is_dry_run { 0 } else { count };
-            printout = printout.row(label, count.to_string()).json(name, done);
+            let json_count = if name == "imported" && is_dry_run { 0 } else { count };
+            printout = printout.row(label, count.to_string()).json(name, json_count);
         }
 
         let problem = |error: &RowError| {
@@ -245,7 +246,7 @@ impl ImportReport {
             .note(last_line)
             .json_if("would_import", is_dry_run.then_some(self.imported))
             .json("there_ended", self.existing_ended)
-            .json("ended", self.ended)
+            .json("ended", self.newly_revoked)
             .json("repeated", self.repeated)
             .json("shortened", self.shortened)
             .json("problems", self.problems.iter().map(problem).collect::<Json>())
@@ -255,36 +256,39 @@ impl ImportReport {
 
     fn notes(&self, is_dry_run: bool, columns: &Columns) -> Vec<String> {
         let mut notes = Vec::new();
-        let mut note = |applies: bool, text: String| notes.extend(applies.then_some(text));
+        let mut add_note_if = |applies: bool, text: String| notes.extend(applies.then_some(text));
 
         let mappings = columns.fields.iter().map(|(name, field)| format!("{name} as {field}"));
-        note(
+        add_note_if(
             is_dry_run && self.rows > 0,
             format!("Columns: {}.", mappings.collect::<Vec<_>>().join(", ")),
         );
         let unused = columns.unused.iter().cloned().collect::<Vec<_>>().join(", ");
-        note(!unused.is_empty(), format!("Columns that are not read: {unused}."));
+        add_note_if(!unused.is_empty(), format!("Columns that are not read: {unused}."));
 
         for (reason, count) in &self.reasons {
-            note(*count > 1, format!("{count} rows have the same error: {reason}"));
+            add_note_if(*count > 1, format!("{count} rows have the same error: {reason}"));
         }
-        note(self.repeated > 0, format!("{} rows repeat the token of another row.", self.repeated));
+        add_note_if(
+            self.repeated > 0,
+            format!("{} rows repeat the token of another row.", self.repeated),
+        );
 
-        note(
+        add_note_if(
             self.has_half_digests,
             "The digests have 16 bytes, and are read as the first half of a SHA-256. If they are \
              MD5, none of these tokens works: try one with jeton token validate."
                 .to_owned(),
         );
-        note(
-            self.ends_successors && self.imported > 0,
+        add_note_if(
+            self.expiry_limits_family && self.imported > 0,
             "Each token's expiry also ends its successors. If a refresh starts a new lifetime, \
              import with --idle."
                 .to_owned(),
         );
 
         let shortened = &self.shortened;
-        note(
+        add_note_if(
             *shortened > 0,
             format!(
                 "{shortened} expire earlier than in the file: at the tenant's maximum lifetime."
@@ -292,7 +296,7 @@ impl ImportReport {
         );
 
         for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::ExpiresAt) {
-            note(
+            add_note_if(
                 columns.has_access_tokens && !normalize(name).starts_with("refresh"),
                 format!(
                     "\"{name}\" ends the refresh tokens. If it is the expiry of the access tokens, \
@@ -301,7 +305,7 @@ impl ImportReport {
             );
         }
 
-        note(
+        add_note_if(
             self.logged_out > 0 && self.lacks_issue_times,
             "Tokens without a time of issue count as older than every logout and restore. If all \
              of them are really newer, --issued-at gives them a time."
@@ -311,7 +315,7 @@ impl ImportReport {
         for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::Client) {
             let name = normalize(name);
             let is_number = name == "applicationid" && !self.has_named_client;
-            note(
+            add_note_if(
                 self.active > 0 && (is_number || name == "registeredclientid"),
                 "The clients are ids of rows in the old database. If your server presents \
                  client_id, export that: docs/reference/import.md has the query."

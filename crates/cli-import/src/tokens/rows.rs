@@ -59,10 +59,10 @@ impl<R: BufRead> Rows<R> {
 
         // Only peek past leading whitespace, because a leading tab may be a separator in the
         // header.
-        let first = lines.buffered()?.trim_ascii_start();
-        let layout = match first.first() {
+        let first_bytes = lines.buffered()?.trim_ascii_start();
+        let layout = match first_bytes.first() {
             None => Layout::JsonLines,
-            Some(b'{') if is_json_lines(first) => Layout::JsonLines,
+            Some(b'{') if is_json_lines(first_bytes) => Layout::JsonLines,
             Some(b'{') => Layout::JsonObjects,
             Some(b'[') => Layout::JsonArray { index: 0, is_closed: true },
             Some(_) => {
@@ -164,11 +164,13 @@ fn parse_csv_row(
     CsvRow { line, cells, is_terminated }: CsvRow,
     names: &[Arc<str>],
 ) -> Result<Row, RowError> {
-    let found = cells.len();
-    let columns = names.len();
-    if found != columns {
-        let hint = if found < columns { "is it cut off" } else { "is a quotation mark missing" };
-        let reason = format!("it has {found} cells, but the header has {columns}: {hint}?");
+    let cell_count = cells.len();
+    let column_count = names.len();
+    if cell_count != column_count {
+        let hint =
+            if cell_count < column_count { "is it cut off" } else { "is a quotation mark missing" };
+        let reason =
+            format!("it has {cell_count} cells, but the header has {column_count}: {hint}?");
         return Err(RowError { line, reason });
     }
 
@@ -243,16 +245,16 @@ mod tests {
     use super::*;
 
     /// Parses `text`, and formats each row as its line number and its values or error.
-    fn read(text: &str) -> Result<Vec<String>, String> {
+    fn read_rows(text: &str) -> Result<Vec<String>, String> {
         let rows = Rows::open(text.as_bytes(), &|names| names.contains(&"token".to_owned()))?;
-        let show = |row: Result<Row, RowError>| match row {
+        let format_row = |row: Result<Row, RowError>| match row {
             Ok(Row { line, cells, .. }) => {
                 let values: Vec<String> = cells.into_iter().map(|(_, value)| value).collect();
                 format!("{line} {}", values.join("/"))
             }
             Err(RowError { line, reason }) => format!("{line} {reason}"),
         };
-        rows.map(|row| row.map(show)).collect()
+        rows.map(|row| row.map(format_row)).collect()
     }
 
     #[test]
@@ -272,13 +274,13 @@ mod tests {
             ("Of 3\" May\r\n\r\ntoken;sub;exp\r\nt1;alice;5\r\nt2;\"bob\";NULL".into(), [4, 5]),
             (" token | sub | exp\n--+--+--\n t1 | alice | 5\n t2 | bob |\n(2 rows)".into(), [3, 4]),
         ] {
-            let want = [format!("{} t1/alice/5", lines[0]), format!("{} t2/bob/", lines[1])];
-            assert_eq!(read(&text).unwrap(), want, "{text}");
+            let expected = [format!("{} t1/alice/5", lines[0]), format!("{} t2/bob/", lines[1])];
+            assert_eq!(read_rows(&text).unwrap(), expected, "{text}");
         }
 
-        assert_eq!(read(" \n").unwrap(), [""; 0]);
+        assert_eq!(read_rows(" \n").unwrap(), [""; 0]);
 
-        let quoted = read("token,b\n\"x, \"\"y\"\"\nz\", 2 \n3,\"4\"").unwrap();
+        let quoted = read_rows("token,b\n\"x, \"\"y\"\"\nz\", 2 \n3,\"4\"").unwrap();
         assert_eq!(quoted, ["2 x, \"y\"\nz/2", "4 3/4"]);
     }
 
@@ -290,8 +292,8 @@ mod tests {
             ("token\na,b\nt", "2 it has 2 cells, but the header has 1: is a quotation mark"),
             ("a,token\nb\n,t", "2 it has 1 cells, but the header has 2: is it cut off?"),
         ] {
-            let found = read(text).unwrap();
-            assert!(found[0].starts_with(expected) && found[1].ends_with('t'), "{found:?}");
+            let rows = read_rows(text).unwrap();
+            assert!(rows[0].starts_with(expected) && rows[1].ends_with('t'), "{rows:?}");
         }
     }
 
@@ -304,7 +306,7 @@ mod tests {
             ("{\n\"a\":1}\n{\n\"a\"", "cut off in line 4"),
             ("token,subject\n\"t1,a\n", "line 2 is never closed"),
         ] {
-            let error = read(text).unwrap_err();
+            let error = read_rows(text).unwrap_err();
             assert!(error.contains(message), "{text}: {error}");
         }
     }

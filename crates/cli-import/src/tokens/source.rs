@@ -14,7 +14,7 @@ use tempfile::SpooledTempFile;
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 
 /// Decodes a UTF-16 code unit in a particular byte order.
-type ReadUnit = fn([u8; 2]) -> u16;
+type Utf16UnitDecoder = fn([u8; 2]) -> u16;
 
 /// A seekable stream of UTF-8 text.
 pub trait SeekableText: Read + Seek + Send {}
@@ -42,13 +42,13 @@ impl Source {
     /// Wraps `text`, converting it to UTF-8 if necessary. Detects the encoding as
     /// [`jeton_server::text::decode`] does, and rejects gzip and zip files.
     pub fn from_reader(mut text: Box<dyn SeekableText>) -> io::Result<Self> {
-        let mut first = Vec::new();
+        let mut first_bytes = Vec::new();
         text.rewind()?;
-        text.by_ref().take(4).read_to_end(&mut first)?;
+        text.by_ref().take(4).read_to_end(&mut first_bytes)?;
 
         let binary_error =
             |description: &str| Err(io::Error::other(format!("it is {description}")));
-        let (start, unit): (_, Option<ReadUnit>) = match first[..] {
+        let (start, decode_unit): (_, Option<Utf16UnitDecoder>) = match first_bytes[..] {
             [0x1f, 0x8b, ..] => {
                 return binary_error("compressed: unpack it, or pipe it through zcat");
             }
@@ -64,8 +64,10 @@ impl Source {
         };
 
         let mut source = Self { text, start };
-        match unit {
-            Some(unit) => Ok(Self { text: utf16_to_utf8(source.read()?, unit)?, start: 0 }),
+        match decode_unit {
+            Some(decode_unit) => {
+                Ok(Self { text: utf16_to_utf8(source.read()?, decode_unit)?, start: 0 })
+            }
             None => Ok(source),
         }
     }
@@ -86,7 +88,7 @@ fn spool(mut reader: impl Read) -> io::Result<Box<dyn SeekableText>> {
 /// Converts UTF-16 to UTF-8.
 fn utf16_to_utf8(
     mut reader: BufReader<impl Read>,
-    unit: ReadUnit,
+    decode_unit: Utf16UnitDecoder,
 ) -> io::Result<Box<dyn SeekableText>> {
     let mut copy = BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX));
     // The iterator can't return errors, so it stores them here.
@@ -97,7 +99,7 @@ fn utf16_to_utf8(
             return None;
         }
         read_result = reader.read_exact(&mut pair);
-        read_result.is_ok().then(|| unit(pair))
+        read_result.is_ok().then(|| decode_unit(pair))
     });
 
     let encoding_error = || io::Error::other(TextError::Utf16);
@@ -115,7 +117,7 @@ fn utf16_to_utf8(
 mod tests {
     use super::*;
 
-    fn text(bytes: &[u8]) -> io::Result<String> {
+    fn decode_source(bytes: &[u8]) -> io::Result<String> {
         let mut source = Source::from_reader(Box::new(io::Cursor::new(bytes.to_vec())))?;
         // Read once before, to check that the next read starts from the beginning.
         source.read()?.fill_buf()?;
@@ -126,15 +128,15 @@ mod tests {
     fn utf8_and_utf16_decode_with_or_without_bom() {
         let plain = "token\né😀\n";
         for saved in [plain.to_owned(), format!("\u{feff}{plain}")] {
-            assert_eq!(text(saved.as_bytes()).unwrap(), plain);
+            assert_eq!(decode_source(saved.as_bytes()).unwrap(), plain);
             for unit in [u16::to_le_bytes, u16::to_be_bytes] {
                 let utf16: Vec<u8> = saved.encode_utf16().flat_map(unit).collect();
-                assert_eq!(text(&utf16).unwrap(), plain);
-                assert!(text(&utf16[..utf16.len() - 1]).is_err());
-                assert!(text(&utf16[..utf16.len() - 4]).is_err(), "unpaired surrogate");
+                assert_eq!(decode_source(&utf16).unwrap(), plain);
+                assert!(decode_source(&utf16[..utf16.len() - 1]).is_err());
+                assert!(decode_source(&utf16[..utf16.len() - 4]).is_err(), "unpaired surrogate");
             }
         }
 
-        assert!(text(b"PK\x03\x04").unwrap_err().to_string().contains("save it as CSV"));
+        assert!(decode_source(b"PK\x03\x04").unwrap_err().to_string().contains("save it as CSV"));
     }
 }

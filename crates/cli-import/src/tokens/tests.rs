@@ -25,12 +25,12 @@ fn parse_export(text: &str, flags: &str) -> String {
         duplicates: Arc::default(),
     };
 
-    let parser = match file.survey() {
+    let parser = match file.build_parser() {
         Ok(parser) => RowParser { now: NOW, ..parser },
         Err(error) => return format!("refused: {error}"),
     };
 
-    let show = |row: Result<Row, RowError>| match row
+    let describe_row = |row: Result<Row, RowError>| match row
         .map_err(|error| error.reason)
         .and_then(|row| parser.parse(&row))
     {
@@ -48,7 +48,7 @@ fn parse_export(text: &str, flags: &str) -> String {
         Err(reason) => format!("wrong: {reason}"),
     };
 
-    let output: Vec<_> = file.rows().unwrap().map(|row| show(row.unwrap())).collect();
+    let output: Vec<_> = file.rows().unwrap().map(|row| describe_row(row.unwrap())).collect();
     // No output may reveal the token.
     assert!(!output.concat().contains(TOKEN));
     output.join("; ")
@@ -65,7 +65,7 @@ fn parse_with_column(column: &str, value: &str, flags: &str) -> String {
 const NEVER_EXPIRES: &str = "7 at web until never";
 
 #[test]
-fn with_an_idle_lifetime_only_a_revocation_ends_the_successors() {
+fn idle_flag_lifts_expiry_but_keeps_scheduled_revocation() {
     for column in ["expires_at", "expired_at"] {
         assert_eq!(parse_with_column(column, "2030-01-01", "--idle 30d"), NEVER_EXPIRES);
         assert_eq!(parse_with_column(column, "2020-01-01", "--idle 30d"), "Expired");
@@ -87,9 +87,9 @@ fn state_columns_mark_tokens_active_or_ended() {
         ("active", "true;1", "false;0"),
         ("Status", "ACTIVE;valid", "revoked;Redeemed;logged_out"),
     ] {
-        for (values, want) in [(active, NEVER_EXPIRES), (ended, "Revoked")] {
+        for (values, expected) in [(active, NEVER_EXPIRES), (ended, "Revoked")] {
             for value in values.split(';') {
-                assert_eq!(parse_with_column(column, value, ""), want, "{column}: {value}");
+                assert_eq!(parse_with_column(column, value, ""), expected, "{column}: {value}");
             }
         }
     }
@@ -105,8 +105,8 @@ fn state_columns_mark_tokens_active_or_ended() {
         "7 at web until 2027-03-04"
     );
 
-    let twice = r#"{"token":"$","sub":"7","revoked":true,"revoked":false}"#;
-    assert_eq!(parse_export(twice, ""), "Revoked");
+    let duplicate_member = r#"{"token":"$","sub":"7","revoked":true,"revoked":false}"#;
+    assert_eq!(parse_export(duplicate_member, ""), "Revoked");
 }
 
 #[test]
@@ -153,8 +153,8 @@ fn unrecognized_state_column_requires_a_flag() {
     assert_eq!(parse_with_column("ablauf", "2020-01-01", "--column expires_at=ablauf"), "Expired");
 
     // Mapping a second expiry column doesn't disable the first.
-    let two = "token,sub,expires_at,idle_until\n$,7,2020-01-01,2028-01-01\n";
-    assert_eq!(parse_export(two, "--column expires_at=idle_until"), "Expired");
+    let two_expiry_columns = "token,sub,expires_at,idle_until\n$,7,2020-01-01,2028-01-01\n";
+    assert_eq!(parse_export(two_expiry_columns, "--column expires_at=idle_until"), "Expired");
     assert!(parse_with_column("a", "1", "--column revoked=b").contains("no column \"b\""));
 
     let nested = r#"{"token":"$","sub":"7","meta":{"revoked":true}}"#;
@@ -162,20 +162,21 @@ fn unrecognized_state_column_requires_a_flag() {
     assert_eq!(parse_export(nested, "--column revoked=meta.revoked"), "Revoked");
     assert_eq!(parse_export(nested, "--ignore meta"), NEVER_EXPIRES);
 
-    let marked = "token,sub,exp,purged\n$,7,1900000000,\n$,7,1900000000,2026-01-01\n";
-    assert!(parse_export(marked, "").starts_with("refused"));
+    let partly_purged = "token,sub,exp,purged\n$,7,1900000000,\n$,7,1900000000,2026-01-01\n";
+    assert!(parse_export(partly_purged, "").starts_with("refused"));
 }
 
 #[test]
-fn a_file_without_times_or_states_needs_no_flag() {
+fn harmless_extra_columns_need_no_flag() {
     for (column, value) in
         [("scope", "read"), ("id", "1"), ("last_used_at", "2026-01-01"), ("rotated_at", "")]
     {
         assert_eq!(parse_with_column(column, value, ""), NEVER_EXPIRES);
     }
 
-    let local = "token,sub,created,exp,synced\n$,7,2026-01-01 10:00,2027-03-04,2026-01-01";
-    assert_eq!(parse_export(local, ""), "7 at web until 2027-03-04");
+    let with_local_time =
+        "token,sub,created,exp,synced\n$,7,2026-01-01 10:00,2027-03-04,2026-01-01";
+    assert_eq!(parse_export(with_local_time, ""), "7 at web until 2027-03-04");
 }
 
 #[test]
@@ -227,7 +228,7 @@ fn id_formatted_as_float_is_an_error() {
 }
 
 #[test]
-fn exporter_wrappers_and_placeholders_are_errors() {
+fn wrapped_or_placeholder_values_are_row_errors() {
     for row in ["$,ObjectId(65a1)", "$,#N/A", "b'$',7"] {
         assert!(parse_export(&format!("token,sub\n{row}\n"), "").starts_with("wrong"), "{row}");
     }
@@ -235,17 +236,17 @@ fn exporter_wrappers_and_placeholders_are_errors() {
 
 #[test]
 fn mixed_type_column_admits_only_refresh_tokens() {
-    let mixed =
+    let parse_mixed_types =
         |column| parse_export(&format!("token,sub,{column}\n$,7,refresh\n$,7,invite\n"), "");
-    assert!(mixed("type").starts_with(&format!("{NEVER_EXPIRES}; wrong")));
-    assert!(mixed("usage").starts_with("refused"));
-    assert_eq!(mixed("grant_type"), format!("{NEVER_EXPIRES}; {NEVER_EXPIRES}"));
+    assert!(parse_mixed_types("type").starts_with(&format!("{NEVER_EXPIRES}; wrong")));
+    assert!(parse_mixed_types("usage").starts_with("refused"));
+    assert_eq!(parse_mixed_types("grant_type"), format!("{NEVER_EXPIRES}; {NEVER_EXPIRES}"));
 }
 
 #[test]
 fn truncated_line_is_an_error() {
-    for last in ["$,12", "$,12,", "$,12,2026-1"] {
-        let output = parse_export(&format!("token,user_id,revoked\n{last}"), "");
+    for last_line in ["$,12", "$,12,", "$,12,2026-1"] {
+        let output = parse_export(&format!("token,user_id,revoked\n{last_line}"), "");
         assert!(output.starts_with("wrong"), "{output}");
     }
 }
@@ -264,9 +265,9 @@ fn competing_columns_resolve_by_exact_name_or_flag() {
         NEVER_EXPIRES
     );
 
-    let omitted =
+    let missing_refresh_token =
         "{\"token\":\"a\",\"refresh_token\":\"$\",\"sub\":7}\n{\"token\":\"$\",\"sub\":7}";
-    assert_eq!(parse_export(omitted, ""), format!("{NEVER_EXPIRES}; NoRefreshToken"));
+    assert_eq!(parse_export(missing_refresh_token, ""), format!("{NEVER_EXPIRES}; NoRefreshToken"));
 }
 
 #[test]
@@ -305,8 +306,8 @@ fn framework_tables_are_parsed_or_rejected_with_advice() {
         assert!(parse_export(&format!("{header}\n$,$,0,1\n"), "").contains(message), "{header}");
     }
 
-    let outstanding = "id,token,created_at,expires_at,user_id,jti\n1,$,,,7,a\n";
-    assert!(parse_export(outstanding, "").contains("in a second table"));
+    let simple_jwt = "id,token,created_at,expires_at,user_id,jti\n1,$,,,7,a\n";
+    assert!(parse_export(simple_jwt, "").contains("in a second table"));
     assert!(parse_export("-[ RECORD 1 ]\ntoken | $\n", "").ends_with("export it as CSV"));
     assert!(
         parse_export("token,sub\npbkdf2_sha256_600000_salt_hash,7\n", "").contains("salted hash")

@@ -67,7 +67,7 @@ impl TokenImporter {
         match self.try_import(entry).await {
             Ok(outcome) => Ok(outcome),
             Err(Error::Refused(Refusal::AlreadyExists | Refusal::DigestInUse)) => {
-                let earlier = self.earlier_import(entry).await.map_err(with_resume_hint)?;
+                let earlier = self.check_earlier_import(entry).await.map_err(with_resume_hint)?;
                 Ok(earlier.unwrap_or(TokenOutcome::AlreadyImported { has_ended: false }))
             }
             Err(Error::Refused(Refusal::Revoked(_))) => Ok(TokenOutcome::LoggedOut),
@@ -128,7 +128,7 @@ impl TokenImporter {
     /// Predicts the outcome of an import without writing. Detects revocations by subject, client,
     /// device and tenant.
     async fn predict(&self, entry: &TokenEntry, issued_at: UnixMs) -> Result<TokenOutcome, Error> {
-        if let Some(earlier) = self.earlier_import(entry).await? {
+        if let Some(earlier) = self.check_earlier_import(entry).await? {
             return Ok(earlier);
         }
 
@@ -160,7 +160,7 @@ impl TokenImporter {
         digest: OpaqueDigest,
         skip_reason: SkipReason,
     ) -> anyhow::Result<Option<TokenOutcome>> {
-        let Some(family) = self.family(digest).await.map_err(with_resume_hint)? else {
+        let Some(family) = self.fetch_family(digest).await.map_err(with_resume_hint)? else {
             return Ok(None);
         };
 
@@ -173,16 +173,20 @@ impl TokenImporter {
 
         if !self.is_dry_run {
             let reason = Some("ended in the imported file");
-            let revoking = self.tenant.revoke_family(self.family_id(digest), reason, self.timeout);
-            revoking.await.map_err(with_resume_hint)?;
+            let revocation =
+                self.tenant.revoke_family(self.family_id(digest), reason, self.timeout);
+            revocation.await.map_err(with_resume_hint)?;
         }
         Ok(Some(TokenOutcome::Ended))
     }
 
     /// Returns the outcome for a token that was imported before, or `None` if it wasn't. Refuses
     /// the token if its active family has another subject or client.
-    async fn earlier_import(&self, entry: &TokenEntry) -> Result<Option<TokenOutcome>, Error> {
-        let Some(family) = self.family(entry.digest).await? else { return Ok(None) };
+    async fn check_earlier_import(
+        &self,
+        entry: &TokenEntry,
+    ) -> Result<Option<TokenOutcome>, Error> {
+        let Some(family) = self.fetch_family(entry.digest).await? else { return Ok(None) };
         let has_ended = has_ended(&family);
         if !has_ended && (&family.subject, &family.client) != (&entry.subject, &entry.client) {
             let message = "it was imported before with another subject or client, which can't be \
@@ -192,7 +196,7 @@ impl TokenImporter {
         Ok(Some(TokenOutcome::AlreadyImported { has_ended }))
     }
 
-    async fn family(&self, digest: OpaqueDigest) -> Result<Option<FamilyView>, Error> {
+    async fn fetch_family(&self, digest: OpaqueDigest) -> Result<Option<FamilyView>, Error> {
         let id = self.family_id(digest);
         match self.tenant.get_family(id, Consistency::Linearizable, self.timeout).await {
             Ok(read) => Ok(Some(read.value)),

@@ -87,16 +87,17 @@ pub fn is_wrapped(text: &str) -> bool {
 /// Returns whether a type value names a known kind of token other than a refresh token. Unknown
 /// values don't count, because many tables use the column for `Bearer` or a device type.
 pub fn is_other_type(text: &str) -> bool {
-    let others = ["access", "code", "idtoken", "consent", "reference", "reset", "verif", "confirm"];
+    let other_types =
+        ["access", "code", "idtoken", "consent", "reference", "reset", "verif", "confirm"];
     let text = normalize(text);
-    !text.contains("refresh") && others.iter().any(|other| text.contains(other))
+    !text.contains("refresh") && other_types.iter().any(|other| text.contains(other))
 }
 
 /// Decodes a hex or base64 blob that contains text, and returns any other value unchanged. Hex
 /// needs a prefix such as `0x`, unless `allows_bare_hex` is set.
-pub fn decode_blob(text: &str, is_expected: bool) -> Cow<'_, str> {
+pub fn decode_blob(text: &str, allows_bare_hex: bool) -> Cow<'_, str> {
     let prefixed = ["\\x", "\\\\x", "0x"].into_iter().find_map(|prefix| text.strip_prefix(prefix));
-    let digits = prefixed.or(is_expected.then_some(text));
+    let digits = prefixed.or(allows_bare_hex.then_some(text));
     let base64 = text.strip_prefix("base64:type").and_then(|rest| rest.split_once(':'));
     let bytes = match base64 {
         Some((_, encoded)) => decode_base64(encoded),
@@ -154,9 +155,9 @@ pub fn parse_digest(text: &str) -> Result<OpaqueDigest, String> {
     // A text of 32 or 64 characters is hex. Anything else must be base64.
     let bytes =
         if [32, 64].contains(&digits.len()) { hex::decode(digits) } else { decode_base64(text) };
-    let whole = bytes.filter(|bytes| [16, 32].contains(&bytes.len()));
-    let first = whole.and_then(|bytes| bytes.first_chunk().copied());
-    first.map(OpaqueDigest::new).ok_or_else(|| {
+    let valid_bytes = bytes.filter(|bytes| [16, 32].contains(&bytes.len()));
+    let first_half = valid_bytes.and_then(|bytes| bytes.first_chunk().copied());
+    first_half.map(OpaqueDigest::new).ok_or_else(|| {
         "its digest is not a SHA-256: 64 hexadecimal digits or 44 characters of base64, or of its \
          first 16 bytes 32 or 24"
             .to_owned()

@@ -58,32 +58,33 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     let seconds = started.elapsed().as_secs_f64();
     print_stderr(&format!("{} revocations in {seconds:.1} s", args.entries));
     // Once the view has reached this final revocation, it contains all earlier ones.
-    let last = tenant.revoke_where(Cut::of_subject("last"), STEP_TIMEOUT).await?;
+    let last_position = tenant.revoke_where(Cut::of_subject("last"), STEP_TIMEOUT).await?;
 
-    let resident = || Memory::from_pid(std::process::id()).map(|memory| memory.now_bytes);
-    let before = resident();
+    let resident_bytes = || Memory::from_pid(std::process::id()).map(|memory| memory.now_bytes);
+    let resident_before = resident_bytes();
     let started = Instant::now();
     // Tolerate a long lag, so that checks on a busy machine don't fail because the view is stale.
     let options = ViewOptions { max_staleness: STEP_TIMEOUT, ..ViewOptions::default() };
     let view = tenant.view(options)?;
-    view.fresh(last, SNAPSHOT_TIMEOUT).await?;
+    view.fresh(last_position, SNAPSHOT_TIMEOUT).await?;
     let load_time = started.elapsed();
 
     let entries = view.len();
     ensure!(entries == u64::from(args.entries) + 1, "the view holds {entries} entries");
-    let resident = resident().zip(before).map(|(now, before)| now.saturating_sub(before));
+    let memory_growth =
+        resident_bytes().zip(resident_before).map(|(now, before)| now.saturating_sub(before));
 
     let bench = Bench {
         view,
         prepared: PreparedClaims::new(args.entries as usize),
         duration: Duration::from_secs(args.seconds),
-        last,
+        last_position,
     };
     let bytes = bench.view.bytes();
     let times = bench.measure().await?;
     cluster.stop_all(Duration::from_secs(20)).await?;
 
-    format.print(&printout(&times, entries, bytes, resident, load_time))?;
+    format.print(&printout(&times, entries, bytes, memory_growth, load_time))?;
     Ok(Exit::Ok)
 }
 
@@ -107,8 +108,8 @@ struct CheckTimes {
 fn printout(
     times: &CheckTimes,
     entries: u64,
-    bytes: u64,
-    resident: Option<u64>,
+    table_bytes: u64,
+    memory_growth: Option<u64>,
     load_time: Duration,
 ) -> Printout {
     let one_decimal = |value: f64| (value * 10.0).round() / 10.0;
@@ -119,9 +120,9 @@ fn printout(
         .field("entries", entries)
         .json("snapshot_s", snapshot_s)
         .row("snapshot", format!("{snapshot_s:.2} s"))
-        .json("bytes_per_entry", per_entry(bytes))
-        .row("tables, per entry", format!("{:.0} B", per_entry(bytes)))
-        .json_if("resident_bytes_per_entry", resident.map(per_entry));
+        .json("bytes_per_entry", per_entry(table_bytes))
+        .row("tables, per entry", format!("{:.0} B", per_entry(table_bytes)))
+        .json_if("resident_bytes_per_entry", memory_growth.map(per_entry));
 
     let figures = [
         ("active_ns", "active token, all claims", times.active_ns),
@@ -140,7 +141,7 @@ fn printout(
 }
 
 async fn revoke(tenant: &Tenant, entries: usize) -> Result<()> {
-    let revoked = (0..entries).map(|number| async move {
+    let revocations = (0..entries).map(|number| async move {
         if number % ENTRIES_PER_CUTOFF == 0 {
             let cut = Cut::of_subject(format!("user-{number}"));
             tenant.revoke_where(cut, STEP_TIMEOUT).await.map(drop)
@@ -148,7 +149,7 @@ async fn revoke(tenant: &Tenant, entries: usize) -> Result<()> {
             tenant.revoke_access_token(jti(number), CLIENT, None, STEP_TIMEOUT).await.map(drop)
         }
     });
-    futures::stream::iter(revoked).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    futures::stream::iter(revocations).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
     Ok(())
 }
 
@@ -187,7 +188,7 @@ struct Bench {
     duration: Duration,
     /// The position of the last revocation. Checked tokens carry it as their position, so no cutoff
     /// applies to them.
-    last: Position,
+    last_position: Position,
 }
 
 impl Bench {
@@ -204,7 +205,7 @@ impl Bench {
                 device: None,
                 session: Some(&*prepared.sessions[index]),
                 family: Some(FamilyId(family)),
-                position: Some(self.last),
+                position: Some(self.last_position),
                 issued_at: None,
             }
         };
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_per_entry_and_a_check_is_compared_with_a_hash_map() {
+    fn report_has_bytes_per_entry_and_ratio_to_hash_map() {
         let times = CheckTimes {
             active_ns: 123.44,
             denied_ns: 80.0,

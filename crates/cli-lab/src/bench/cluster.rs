@@ -91,28 +91,29 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
     let client = Client::connect(connect::config(&connection)?.prefer_leader(true)).await?;
     let nodes = RemoteNodes::connect(&connection, &client).await?;
 
-    let created = client.admin().create_tenant(TENANT, unlimited(), STEP_TIMEOUT).await;
-    if created.is_err() {
+    let creation = client.admin().create_tenant(TENANT, no_rotation_limit(), STEP_TIMEOUT).await;
+    if creation.is_err() {
         // The tenant probably exists from an earlier run, so update its settings. If creating it
         // failed for another reason, this call reports an error too.
-        client.admin().set_tenant(TENANT, None, unlimited(), STEP_TIMEOUT).await?;
+        client.admin().set_tenant(TENANT, None, no_rotation_limit(), STEP_TIMEOUT).await?;
     }
 
     let tenants = [client.tenant(TENANT)?];
-    let filled = fill::fill(&tenants, families, in_flight, None, short_lived).await?;
+    let filled =
+        fill::create_families(&tenants, families, in_flight, None, short_lived_family).await?;
 
     let mut items = Family::from_fill(filled);
     let mut steps = Vec::new();
     for rate in rate.into_iter().map(Some) {
         let callers = Caller::distribute(&tenants, items, in_flight);
         let time = Duration::from_secs(seconds);
-        let (callers, measured) = load::measure(&nodes, callers, WARMUP, time, rate).await?;
+        let (callers, measurement) = load::measure(&nodes, callers, WARMUP, time, rate).await?;
         items = Caller::gather(callers);
-        steps.push(Step { in_flight, rate, figures: LoadSummary::new(&measured) });
+        steps.push(Step { in_flight, rate, figures: LoadSummary::new(&measurement) });
     }
 
     // Verify the results, and then clean up.
-    rotate::check(&tenants, items, None).await?;
+    rotate::verify_generations(&tenants, items, None).await?;
     let cutoff = Cut::of_whole_tenant().reason("the benchmark has ended");
     tenants[0].revoke_where(cutoff, STEP_TIMEOUT).await?;
 
@@ -122,10 +123,10 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
         .print(format, None)
 }
 
-fn unlimited() -> SettingsChange {
+fn no_rotation_limit() -> SettingsChange {
     SettingsChange::new().rotations_per_s(0)
 }
 
-fn short_lived(number: u32) -> NewFamily {
+fn short_lived_family(number: u32) -> NewFamily {
     fill::default_family(number).lifetime(Duration::from_secs(3_600))
 }

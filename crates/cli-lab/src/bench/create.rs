@@ -39,31 +39,33 @@ pub struct CreateArgs {
 pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
     let mut cluster = args.nodes.start().await?;
     let tenants =
-        nodes::tenants(&cluster, args.connections, |config| config.prefer_leader(true)).await?;
+        nodes::connect_tenants(&cluster, args.connections, |config| config.prefer_leader(true))
+            .await?;
 
     let mut footprint = Footprint::empty(&cluster);
     let meter = UsageMeter::start(&cluster).await?;
     let filled =
-        fill::fill(&tenants, args.families, args.in_flight, None, fill::default_family).await?;
+        fill::create_families(&tenants, args.families, args.in_flight, None, fill::default_family)
+            .await?;
     let usage = meter.stop(&cluster).await?;
     footprint.record_filled(&cluster);
 
-    let (first, last) = filled.first_and_last_tenth_per_s();
-    let measured = Measurement { latencies: filled.latencies()?, usage };
-    rotate::check(&tenants, Family::from_fill(filled), None).await?;
+    let (first_tenth_rate, last_tenth_rate) = filled.first_and_last_tenth_per_s();
+    let measurement = Measurement { latencies: filled.latencies()?, usage };
+    rotate::verify_generations(&tenants, Family::from_fill(filled), None).await?;
     footprint.record_end(&cluster, args.families as usize)?;
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
 
-    let printout = LoadSummary::new(&measured)
+    let printout = LoadSummary::new(&measurement)
         .printout("creations")
-        .json("first_tenth_per_s", first)
-        .row("the first tenth", format!("{first:.0}/s"))
-        .json("last_tenth_per_s", last)
-        .row("the last tenth", format!("{last:.0}/s"))
-        .json("last_per_first", rounded_ratio(last, first))
+        .json("first_tenth_per_s", first_tenth_rate)
+        .row("the first tenth", format!("{first_tenth_rate:.0}/s"))
+        .json("last_tenth_per_s", last_tenth_rate)
+        .row("the last tenth", format!("{last_tenth_rate:.0}/s"))
+        .json("last_per_first", rounded_ratio(last_tenth_rate, first_tenth_rate))
         .json("durability", &*durability)
-        .json("families", measured.latencies.len())
+        .json("families", measurement.latencies.len())
         .and(footprint.printout())
         .row("durability", durability);
     format.print(&printout)?;

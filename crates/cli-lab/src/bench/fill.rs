@@ -40,12 +40,12 @@ pub fn default_family(number: u32) -> NewFamily {
 }
 
 /// Creates `families` families with `callers` concurrent callers. Stops early at `deadline`.
-pub async fn fill(
+pub async fn create_families(
     tenants: &[Tenant],
     families: u32,
     callers: u32,
     deadline: Option<Instant>,
-    family: fn(u32) -> NewFamily,
+    new_family: fn(u32) -> NewFamily,
 ) -> Result<FillResult> {
     let tenants = tenants.to_vec();
     let started_at = Instant::now();
@@ -53,7 +53,7 @@ pub async fn fill(
         let tenant = tenants[number as usize % tenants.len()].clone();
         async move {
             let sent_at = Instant::now();
-            let issued = tenant.create_family(family(number), STEP_TIMEOUT).await?;
+            let issued = tenant.create_family(new_family(number), STEP_TIMEOUT).await?;
             let received_at = Instant::now();
             Ok(CreatedFamily {
                 number,

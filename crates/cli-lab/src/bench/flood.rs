@@ -112,8 +112,8 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     }
 
     let mut cluster = args.nodes.start().await?;
-    let tenants = nodes::tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
-    let filled = fill::fill(
+    let tenants = nodes::connect_tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
+    let filled = fill::create_families(
         &tenants,
         FAMILIES,
         jeton_cli_base::runtime::parallel::BULK_CALLERS,
@@ -123,11 +123,11 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     .await?;
 
     let mut families = Family::from_fill(filled);
-    let mut baseline = Histogram::new(3)?;
-    let mut flooded = Histogram::new(3)?;
+    let mut baseline_latencies = Histogram::new(3)?;
+    let mut flood_latencies = Histogram::new(3)?;
     // The numbers of the flood's served and refused operations.
     let mut totals = (0, 0);
-    let mut time = Duration::ZERO;
+    let mut flood_duration = Duration::ZERO;
 
     // Alternate between both conditions, so that background load affects them alike.
     for _ in 0..args.turns {
@@ -136,36 +136,36 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
             let callers = Caller::distribute(&tenants, families, CALLERS);
             let duration = Duration::from_secs(args.seconds);
             let rate = Some(args.rate);
-            let (callers, measured) =
+            let (callers, measurement) =
                 load::measure(&cluster, callers, WARMUP, duration, rate).await?;
             families = Caller::gather(callers);
 
             match flood {
-                None => baseline.add(measured.latencies)?,
+                None => baseline_latencies.add(measurement.latencies)?,
                 Some(flood) => {
                     let (served, refused, elapsed) = flood.stop()?;
                     totals = (totals.0 + served, totals.1 + refused);
-                    time += elapsed;
-                    flooded.add(measured.latencies)?;
+                    flood_duration += elapsed;
+                    flood_latencies.add(measurement.latencies)?;
                 }
             }
         }
     }
 
-    rotate::check(&tenants, families, None).await?;
+    rotate::verify_generations(&tenants, families, None).await?;
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
 
-    let per_second = |count| rounded_ratio(as_f64(count), time.as_secs_f64());
+    let per_second = |count| rounded_ratio(as_f64(count), flood_duration.as_secs_f64());
     let served = per_second(totals.0);
     let refused = per_second(totals.1);
     // The main result: by which factor the flood raises the 99th percentile.
     let p99 = |latencies: &Histogram<u64>| as_f64(latencies.value_at_quantile(0.99));
-    let p99_ratio = rounded_ratio(p99(&flooded), p99(&baseline));
+    let p99_ratio = rounded_ratio(p99(&flood_latencies), p99(&baseline_latencies));
 
     let printout = Printout::default()
-        .part("alone", latency_printout(&baseline, "rotations alone"))
-        .part("beside_flood", latency_printout(&flooded, "beside the flood"))
+        .part("alone", latency_printout(&baseline_latencies, "rotations alone"))
+        .part("beside_flood", latency_printout(&flood_latencies, "beside the flood"))
         .json("p99_ratio", p99_ratio)
         .row("p99, beside per alone", format!("{p99_ratio:.2}"))
         .json("flood_answered_per_s", served)
@@ -247,7 +247,7 @@ async fn flood_connection(
         while *count > 0 {
             let batch_size = (*count).min(OPERATIONS_PER_MESSAGE);
             *count -= batch_size;
-            let operations = (0..batch_size).map(|_| operation(shared, args.reads)).collect();
+            let operations = (0..batch_size).map(|_| next_operation(shared, args.reads)).collect();
             sender.send(v1::PipelineRequest { operations }).await?;
         }
         anyhow::Ok(())
@@ -255,9 +255,9 @@ async fn flood_connection(
 
     let mut client = PipelineServiceClient::new(channel);
     // Queue only one message for now: nothing drains the channel until the call has started.
-    let mut first = unsent.min(OPERATIONS_PER_MESSAGE);
-    unsent -= first;
-    send(&mut first).await?;
+    let mut first_batch_size = unsent.min(OPERATIONS_PER_MESSAGE);
+    unsent -= first_batch_size;
+    send(&mut first_batch_size).await?;
     let mut responses = client.pipeline(requests).await?.into_inner();
 
     // The remaining operations are sent while the first responses arrive.
@@ -279,7 +279,7 @@ async fn flood_connection(
     Ok(())
 }
 
-fn operation(shared: &FloodState, reads: bool) -> v1::Operation {
+fn next_operation(shared: &FloodState, reads: bool) -> v1::Operation {
     let number = shared.next_key.fetch_add(1, Ordering::Relaxed);
     let key = Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
     let tenant = TENANT.to_owned();

@@ -27,17 +27,17 @@ pub struct Footprint {
 impl Footprint {
     /// Creates a footprint, and records the nodes' memory usage before any family exists.
     pub fn empty(cluster: &Cluster) -> Self {
-        Self { memory_empty_bytes: memory(cluster), ..Self::default() }
+        Self { memory_empty_bytes: memory_per_node(cluster), ..Self::default() }
     }
 
     /// Records the memory of the nodes after all families were created.
     pub fn record_filled(&mut self, cluster: &Cluster) {
-        self.memory_filled_bytes = memory(cluster);
+        self.memory_filled_bytes = memory_per_node(cluster);
     }
 
     /// Records memory and disk space at the end of the run.
     pub fn record_end(&mut self, cluster: &Cluster, families: usize) -> Result<()> {
-        self.set_final_usage(memory(cluster), cluster.disk_bytes()?, families);
+        self.set_final_usage(memory_per_node(cluster), cluster.disk_bytes()?, families);
         Ok(())
     }
 
@@ -67,7 +67,7 @@ impl Footprint {
         let per_family = self.memory_bytes_per_family;
         let disk: Vec<_> = self.disk_bytes.iter().copied().map(Some).collect();
         let add_row = |printout: Printout, name, label, bytes: &[Option<u64>]| {
-            printout.json(name, bytes).row(label, mebibytes(bytes))
+            printout.json(name, bytes).row(label, format_mebibytes(bytes))
         };
 
         let printout = Printout::default();
@@ -87,15 +87,15 @@ impl Footprint {
     }
 }
 
-fn memory(cluster: &Cluster) -> Vec<Option<u64>> {
+fn memory_per_node(cluster: &Cluster) -> Vec<Option<u64>> {
     cluster.memory().into_iter().map(|memory| Some(memory?.now_bytes)).collect()
 }
 
-fn mebibytes(nodes: &[Option<u64>]) -> String {
-    let node = |bytes: &Option<u64>| {
+fn format_mebibytes(nodes: &[Option<u64>]) -> String {
+    let format_node = |bytes: &Option<u64>| {
         or_dash(bytes.map(|bytes| format!("{:.0}", as_f64(bytes) / as_f64(1 << 20))))
     };
-    nodes.iter().map(node).collect::<Vec<_>>().join(", ") + " MiB"
+    nodes.iter().map(format_node).collect::<Vec<_>>().join(", ") + " MiB"
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
         // The second node has grown most. The third has no initial value, and is ignored.
         assert_eq!(footprint.memory_bytes_per_family, Some(900.0));
         assert_eq!(footprint.disk_bytes_per_family, 800.0);
-        assert_eq!(mebibytes(&footprint.memory_end_bytes), "30, 20, 1024 MiB");
+        assert_eq!(format_mebibytes(&footprint.memory_end_bytes), "30, 20, 1024 MiB");
 
         footprint.set_final_usage(vec![None; 3], Vec::new(), 0);
         assert_eq!(footprint.memory_bytes_per_family, None);

@@ -62,19 +62,19 @@ impl<W: Workload> Load<W> {
         let count = callers.len();
         let started_at = Instant::now();
 
-        let mut set = JoinSet::new();
+        let mut tasks = JoinSet::new();
         for (number, work) in callers.into_iter().enumerate() {
             let schedule = rate.map(|rate| Schedule::new(number, count, rate, started_at));
-            set.spawn(run_caller(work, schedule, stage.subscribe()));
+            tasks.spawn(run_caller(work, schedule, stage.subscribe()));
         }
-        Self { callers: set, stage }
+        Self { callers: tasks, stage }
     }
 
     /// Awaits `future` while the callers keep running. Returns an error at once if a caller fails.
-    pub async fn run_during<T>(&mut self, other: impl Future<Output = Result<T>>) -> Result<T> {
+    pub async fn run_during<T>(&mut self, future: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
-            result = other => result,
-            Some(ended) = self.callers.join_next() => match ended.context("a caller panicked")? {
+            result = future => result,
+            Some(joined) = self.callers.join_next() => match joined.context("a caller panicked")? {
                 Ok(_) => bail!("a caller of the benchmark stopped early"),
                 Err(error) => Err(error),
             },
@@ -82,9 +82,9 @@ impl<W: Workload> Load<W> {
     }
 
     /// Lets the callers run for `duration`. Returns an error at once if a caller fails.
-    async fn keep_running(&mut self, time: Duration) -> Result<()> {
+    async fn keep_running(&mut self, duration: Duration) -> Result<()> {
         let delay = async {
-            sleep(time).await;
+            sleep(duration).await;
             Ok(())
         };
         self.run_during(delay).await
@@ -123,7 +123,7 @@ async fn run_caller<W: Workload>(
         let due = match &mut schedule {
             None => Instant::now(),
             Some(schedule) => tokio::select! {
-                due = schedule.next() => due,
+                due = schedule.wait_until_due() => due,
                 _ = stage.wait_for(|stage| *stage == Stage::Stopped) => break,
             },
         };
@@ -141,7 +141,7 @@ async fn run_caller<W: Workload>(
 /// staggered.
 #[derive(Debug)]
 struct Schedule {
-    next: Instant,
+    next_due: Instant,
     interval: Duration,
 }
 
@@ -149,8 +149,12 @@ impl Schedule {
     /// Creates the schedule for the caller with index `number`, out of `callers` callers that
     /// together send `rate` requests per second.
     fn new(number: usize, callers: usize, rate: u32, started_at: Instant) -> Self {
-        let turns = |count: usize| Duration::from_secs_f64(as_f64(count as u64) / f64::from(rate));
-        Self { next: started_at + turns(number), interval: turns(callers) }
+        let time_for_requests =
+            |count: usize| Duration::from_secs_f64(as_f64(count as u64) / f64::from(rate));
+        Self {
+            next_due: started_at + time_for_requests(number),
+            interval: time_for_requests(callers),
+        }
     }
 
     /// Waits until the next request is due, and returns the instant from which its latency is
@@ -159,13 +163,13 @@ impl Schedule {
     /// If the request is overdue, that is its scheduled time. This avoids coordinated omission: a
     /// stall then shows in every request that it delays. If the caller had to sleep, it is the
     /// wake-up time, so that the timer's inaccuracy is not measured.
-    async fn next(&mut self) -> Instant {
-        let mut due = self.next;
+    async fn wait_until_due(&mut self) -> Instant {
+        let mut due = self.next_due;
         if due > Instant::now() {
             sleep_until(due).await;
             due = Instant::now();
         }
-        self.next += self.interval;
+        self.next_due += self.interval;
         due
     }
 }
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stall_counts_for_every_delayed_request() {
+    async fn stall_increases_latency_of_every_request_that_it_delays() {
         // A hundred requests per second, and the first response takes 50 ms instead of one.
         let work = vec![FakeWorkload(vec![Duration::from_millis(50)])];
         let mut load = Load::start(work, Some(100));
@@ -228,9 +232,9 @@ mod tests {
         load.keep_running(Duration::from_millis(1_950)).await.unwrap();
 
         // Each caller sleeps 50 s between requests, but stopping must not wait for that.
-        let ended = Instant::now();
+        let stopped_at = Instant::now();
         let (callers, latencies) = load.stop().await.unwrap();
-        assert!(ended.elapsed() < Duration::from_millis(10));
+        assert!(stopped_at.elapsed() < Duration::from_millis(10));
         assert_eq!((callers.len(), latencies.len()), (500, 20));
     }
 }

@@ -51,7 +51,7 @@ type Latencies = BTreeMap<(Call, bool), Vec<Vec<Duration>>>;
 /// Runs the benchmark.
 pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     let (mut cluster, leader) = start(&args).await?;
-    let pinned = cluster.pinned()?.into_iter().map(|node| node.tenant(TENANT));
+    let pinned = cluster.pinned_clients()?.into_iter().map(|node| node.tenant(TENANT));
     let tenants = pinned.collect::<Result<Vec<_>, _>>()?;
     let admin = cluster.client(leader)?.admin();
 
@@ -88,7 +88,8 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     // A partition needs simulated links, and enough voters to keep a majority.
     let voters = usize::from(args.nodes.nodes);
     if args.round_trips.is_some() && voters >= 3 {
-        printout = printout.and(cut_off_followers(&cluster, &tenants[..voters], leader).await?);
+        printout =
+            printout.and(measure_follower_partitions(&cluster, &tenants[..voters], leader).await?);
     }
 
     nodes::stop(&mut cluster).await?;
@@ -100,7 +101,7 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
 async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
     let mut cluster = args.nodes.start_with_latency(args.round_trips.clone()).await?;
     let leader = args.round_trips.as_ref().map_or(0, |trips| centre(trips, cluster.len()));
-    calls::log_in(&nodes::tenants(&cluster, 1, |config| config).await?[0]).await?;
+    calls::log_in(&nodes::connect_tenants(&cluster, 1, |config| config).await?[0]).await?;
     make_leader(&cluster, leader).await?;
 
     // Add a learner for each region that has no voter.
@@ -116,7 +117,7 @@ async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
 
 /// Isolates each follower in turn. Measures how long the follower still reports a token as active,
 /// and how long logouts at the other voters take in the meantime.
-async fn cut_off_followers(
+async fn measure_follower_partitions(
     cluster: &Cluster,
     voters: &[Tenant],
     leader: usize,
@@ -139,8 +140,8 @@ async fn cut_off_followers(
             Ok(last_success)
         };
 
-        let others = [&voters[..follower], &voters[follower + 1..]].concat();
-        let (last_success, logins) = try_join(checks, calls::time_logins(&others)).await?;
+        let other_voters = [&voters[..follower], &voters[follower + 1..]].concat();
+        let (last_success, logins) = try_join(checks, calls::time_logins(&other_voters)).await?;
         longest_serving = longest_serving.max(last_success);
         let logouts = logins.concat().into_iter().filter(|(call, _)| *call == Call::LogOut);
         slowest_logout = logouts.fold(slowest_logout, |longest, (_, latency)| longest.max(latency));

@@ -38,7 +38,7 @@ pub trait Nodes {
 
 impl Nodes for Cluster {
     fn clients(&self) -> Result<Vec<Client>> {
-        self.pinned()
+        self.pinned_clients()
     }
 
     fn cpu_time(&self) -> Option<Duration> {
@@ -54,13 +54,13 @@ impl Nodes for Cluster {
 #[derive(Debug)]
 pub struct UsageMeter {
     clients: Vec<Client>,
-    before: Vec<ClusterStatus>,
+    initial_statuses: Vec<ClusterStatus>,
     file_counts: Arc<Mutex<Vec<FileCounts>>>,
     /// The polling tasks, which are aborted on drop.
     _pollers: JoinSet<()>,
     probe: StallProbe,
     disk_probe: Option<StallProbe>,
-    cpu: Duration,
+    initial_cpu_time: Duration,
     started_at: Instant,
 }
 
@@ -98,14 +98,14 @@ impl UsageMeter {
     /// Starts the measurement.
     pub async fn start(nodes: &impl Nodes) -> Result<Self> {
         let clients = nodes.clients()?;
-        let before = statuses(&clients).await?;
+        let initial_statuses = fetch_statuses(&clients).await?;
 
         let file_counts = Arc::new(Mutex::new(vec![FileCounts::default(); clients.len()]));
         let mut pollers = JoinSet::new();
         for (node, client) in clients.iter().cloned().enumerate() {
             pollers.spawn(count_files(
                 client,
-                before[node].clone(),
+                initial_statuses[node].clone(),
                 node,
                 Arc::clone(&file_counts),
             ));
@@ -116,15 +116,16 @@ impl UsageMeter {
 
         // Read the CPU time last, so that the status requests above are not part of the
         // measurement.
-        let cpu = nodes.cpu_time().map_or_else(|| reported_cpu_time(&before), Ok)?;
+        let initial_cpu_time =
+            nodes.cpu_time().map_or_else(|| reported_cpu_time(&initial_statuses), Ok)?;
         Ok(Self {
             clients,
-            before,
+            initial_statuses,
             file_counts,
             _pollers: pollers,
             probe,
             disk_probe,
-            cpu,
+            initial_cpu_time,
             started_at: Instant::now(),
         })
     }
@@ -137,10 +138,12 @@ impl UsageMeter {
         let max_disk_stall = self.disk_probe.map(StallProbe::stop).transpose()?;
         let file_counts = self.file_counts.lock().clone();
 
-        let after = statuses(&self.clients).await?;
-        let cpu = cpu.map_or_else(|| reported_cpu_time(&after), Ok)?.saturating_sub(self.cpu);
+        let after = fetch_statuses(&self.clients).await?;
+        let cpu = cpu
+            .map_or_else(|| reported_cpu_time(&after), Ok)?
+            .saturating_sub(self.initial_cpu_time);
 
-        let pairs = || self.before.iter().zip(&after);
+        let pairs = || self.initial_statuses.iter().zip(&after);
         let deltas = |counter: fn(&ClusterStatus) -> u64| {
             pairs().map(move |(before, after)| counter(after).saturating_sub(counter(before)))
         };
@@ -159,7 +162,7 @@ impl UsageMeter {
     }
 }
 
-async fn statuses(clients: &[Client]) -> Result<Vec<ClusterStatus>> {
+async fn fetch_statuses(clients: &[Client]) -> Result<Vec<ClusterStatus>> {
     let mut statuses = Vec::new();
     for client in clients {
         statuses.push(client.admin().status(STEP_TIMEOUT).await?);
@@ -183,20 +186,20 @@ fn reported_cpu_time(statuses: &[ClusterStatus]) -> Result<Duration> {
 /// Counts the files that one node writes, until the task is aborted.
 async fn count_files(
     client: Client,
-    first: ClusterStatus,
+    initial_status: ClusterStatus,
     node: usize,
     counts: Arc<Mutex<Vec<FileCounts>>>,
 ) {
-    let mut last = (first.checkpoint_index, first.base_index);
+    let mut previous_indexes = (initial_status.checkpoint_index, initial_status.base_index);
     loop {
         sleep(STATUS_POLL_INTERVAL).await;
         // If the node is too busy to respond, retry at the next poll.
         let Ok(status) = fetch_status(&client).await else { continue };
 
-        let now = (status.checkpoint_index, status.base_index);
+        let current_indexes = (status.checkpoint_index, status.base_index);
         let count = &mut counts.lock()[node];
-        count.checkpoints += u32::from(now.0 != last.0);
-        count.bases += u32::from(now.1 != last.1);
-        last = now;
+        count.checkpoints += u32::from(current_indexes.0 != previous_indexes.0);
+        count.bases += u32::from(current_indexes.1 != previous_indexes.1);
+        previous_indexes = current_indexes;
     }
 }

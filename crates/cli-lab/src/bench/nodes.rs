@@ -109,14 +109,14 @@ pub async fn stop(cluster: &mut Cluster) -> Result<()> {
 
 /// Creates the benchmark's tenant without a rate limit for rotations. Returns `connections` handles
 /// to it, each with its own client. `configure` adjusts each client's configuration.
-pub async fn tenants(
+pub async fn connect_tenants(
     cluster: &Cluster,
     connections: u32,
-    config: impl Fn(Config) -> Config,
+    configure: impl Fn(Config) -> Config,
 ) -> Result<Vec<Tenant>> {
     let mut tenants = Vec::new();
     for _ in 0..connections {
-        let client = Client::connect(config(cluster.config(cluster.endpoints()))).await?;
+        let client = Client::connect(configure(cluster.config(cluster.endpoints()))).await?;
         if tenants.is_empty() {
             let unlimited = SettingsChange::new().rotations_per_s(0);
             client.admin().create_tenant(TENANT, unlimited, STEP_TIMEOUT).await?;

@@ -164,7 +164,7 @@ impl LoadArgs {
 
     /// Validates the options before the slow setup begins, and prepares the plot file, if any.
     /// `items` is the number of items, and `flag` names the flag that sets it.
-    fn check(&self, items: u32, flag: &str) -> Result<Option<PlotFile>> {
+    fn validate(&self, items: u32, flag: &str) -> Result<Option<PlotFile>> {
         self.steps()?;
         if self.in_flight.iter().any(|callers| *callers > items) {
             let problem = format!("--{flag} must be at least --in-flight: one for each caller");
@@ -178,7 +178,7 @@ impl LoadArgs {
         let prefer_leader = !self.any_node;
         let config =
             |config: jeton_client::Config| config.unary(unary).prefer_leader(prefer_leader);
-        nodes::tenants(cluster, self.connections, config).await
+        nodes::connect_tenants(cluster, self.connections, config).await
     }
 
     /// Runs the load, step after step. Returns the items and the measurements.
@@ -195,10 +195,11 @@ impl LoadArgs {
         let mut results = Vec::new();
         for (in_flight, rate) in &steps {
             let callers = Caller::distribute(tenants, items, *in_flight);
-            let (callers, measured) = load::measure(cluster, callers, warmup, time, *rate).await?;
+            let (callers, measurement) =
+                load::measure(cluster, callers, warmup, time, *rate).await?;
             items = Caller::gather(callers);
 
-            let figures = LoadSummary::new(&measured);
+            let figures = LoadSummary::new(&measurement);
             if steps.len() > 1 {
                 let throughput = figures.ops_per_s;
                 let p99 = as_f64(figures.p99_us) / 1_000.0;
@@ -224,19 +225,25 @@ async fn run_on_families<I: Item>(
     to_family: impl Fn(I) -> rotate::Family,
 ) -> Result<Exit> {
     let FamiliesArgs { load, families } = args;
-    let plot = load.check(families, "families")?;
+    let plot = load.validate(families, "families")?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.tenants(&cluster).await?;
 
     let mut footprint = Footprint::empty(&cluster);
-    let filled =
-        fill::fill(&tenants, families, parallel::BULK_CALLERS, None, fill::default_family).await?;
+    let filled = fill::create_families(
+        &tenants,
+        families,
+        parallel::BULK_CALLERS,
+        None,
+        fill::default_family,
+    )
+    .await?;
     footprint.record_filled(&cluster);
 
     let items = rotate::Family::from_fill(filled).into_iter().map(to_item).collect();
     let (items, steps) = load.measure(&cluster, &tenants, items).await?;
     footprint.record_end(&cluster, families as usize)?;
-    rotate::check(&tenants, items.into_iter().map(to_family).collect(), None).await?;
+    rotate::verify_generations(&tenants, items.into_iter().map(to_family).collect(), None).await?;
 
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;

@@ -5,12 +5,12 @@
 pub fn spread(count: usize) -> impl Iterator<Item = usize> {
     // Stepping by `count` times 0.618 (the golden ratio) keeps the gaps between visited numbers
     // small. The step must be coprime with `count`, so that every number is visited.
-    let golden = count * 618_034 / 1_000_000;
-    let step = (golden.max(1)..).find(|step| coprime(*step, count)).unwrap_or(1);
+    let golden_step = count * 618_034 / 1_000_000;
+    let step = (golden_step.max(1)..).find(|step| are_coprime(*step, count)).unwrap_or(1);
     std::iter::successors(Some(0), move |last| Some((last + step) % count)).take(count)
 }
 
-fn coprime(mut a: usize, mut b: usize) -> bool {
+fn are_coprime(mut a: usize, mut b: usize) -> bool {
     while b != 0 {
         (a, b) = (b, a % b);
     }

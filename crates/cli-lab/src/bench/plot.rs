@@ -105,8 +105,8 @@ impl PlotFile {
             .with_context(|| format!("can't write {display_path}"))?;
 
         // Temporary files are owner-only, but the plot should be world-readable.
-        let public = std::os::unix::fs::PermissionsExt::from_mode(0o644);
-        self.file.as_file().set_permissions(public).context("can't set permissions")?;
+        let permissions = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+        self.file.as_file().set_permissions(permissions).context("can't set permissions")?;
         self.file.persist(&self.path).with_context(|| format!("can't write {display_path}"))?;
         Ok(())
     }
@@ -118,7 +118,7 @@ impl Plot {
         let panels = as_f64(self.panels.len() as u64);
         let height = HEADER_HEIGHT + panels * (PANEL_HEIGHT + PANEL_GAP);
         let mut svg = String::new();
-        let title = escaped(&self.title);
+        let title = escape_xml(&self.title);
 
         // Writing to a String can't fail.
         let _ = write!(
@@ -129,7 +129,7 @@ impl Plot {
              <rect class=\"back\" width=\"{WIDTH}\" height=\"{height}\"/>\n\
              <text class=\"head\" x=\"20\" y=\"30\">{title}</text>\n\
              <text x=\"20\" y=\"50\">{}</text>\n",
-            escaped(&self.subtitle)
+            escape_xml(&self.subtitle)
         );
 
         for (index, panel) in self.panels.iter().enumerate() {
@@ -154,7 +154,7 @@ impl Panel {
         let right = WIDTH - RIGHT_MARGIN;
         let bottom = top + PANEL_HEIGHT;
 
-        let title = escaped(&self.title);
+        let title = escape_xml(&self.title);
         let _ = writeln!(svg, "<text class=\"name\" x=\"20\" y=\"{}\">{title}</text>", top - 14.0);
 
         // Horizontal grid lines, with the labels of the y axis.
@@ -185,7 +185,7 @@ impl Panel {
 
         let middle = f64::midpoint(left, right);
         let below = bottom + 38.0;
-        let name = escaped(self.x);
+        let name = escape_xml(self.x);
         let _ = writeln!(
             svg,
             "<text x=\"{middle:.1}\" y=\"{below:.1}\" text-anchor=\"middle\">{name}</text>"
@@ -198,9 +198,10 @@ impl Panel {
             let colour = colour % COLOURS;
             let pixels = line.points.iter().map(|point| (x.to_pixel(point.0), y.to_pixel(point.1)));
             let pixels: Vec<(f64, f64)> = pixels.collect();
-            let joined: Vec<_> = pixels.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
-            let joined = joined.join("L");
-            let _ = writeln!(svg, "<path class=\"line line{colour}\" d=\"M{joined}\"/>");
+            let coordinates: Vec<_> =
+                pixels.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
+            let path_data = coordinates.join("L");
+            let _ = writeln!(svg, "<path class=\"line line{colour}\" d=\"M{path_data}\"/>");
             for (x, y) in &pixels {
                 let _ = writeln!(
                     svg,
@@ -228,7 +229,7 @@ impl Panel {
                 "<text class=\"dot{colour}\" x=\"{:.1}\" y=\"{:.1}\">{}</text>",
                 end_x + 11.0,
                 height + 4.5,
-                escaped(name)
+                escape_xml(name)
             );
         }
     }
@@ -252,7 +253,7 @@ fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
 /// Maps an axis's values to pixels, and holds its ticks.
 #[derive(Debug)]
 struct Axis {
-    log: bool,
+    is_logarithmic: bool,
     from: f64,
     to: f64,
     from_pixel: f64,
@@ -262,13 +263,18 @@ struct Axis {
 
 impl Axis {
     /// Creates an axis that covers all values. A linear axis starts at 0.
-    fn new(values: impl Iterator<Item = f64>, log: bool, from_pixel: f64, to_pixel: f64) -> Self {
-        let values = values.filter(|value| value.is_finite() && (!log || *value > 0.0));
+    fn new(
+        values: impl Iterator<Item = f64>,
+        is_logarithmic: bool,
+        from_pixel: f64,
+        to_pixel: f64,
+    ) -> Self {
+        let values = values.filter(|value| value.is_finite() && (!is_logarithmic || *value > 0.0));
         let (min, max) =
             values.fold((f64::MAX, 0.0_f64), |(min, max), value| (min.min(value), max.max(value)));
         let ticks = if max <= 0.0 {
             vec![1.0, 10.0]
-        } else if log {
+        } else if is_logarithmic {
             log_ticks(min, max)
         } else {
             linear_ticks(max)
@@ -276,7 +282,7 @@ impl Axis {
 
         let from = ticks[0];
         let to = ticks[ticks.len() - 1];
-        Self { log, from, to, from_pixel, to_pixel, ticks }
+        Self { is_logarithmic, from, to, from_pixel, to_pixel, ticks }
     }
 
     /// Uses `values` as ticks instead of round numbers, skipping those that would overlap.
@@ -297,7 +303,8 @@ impl Axis {
     }
 
     fn to_pixel(&self, value: f64) -> f64 {
-        let scaled = |value: f64| if self.log { value.max(self.from).log10() } else { value };
+        let scaled =
+            |value: f64| if self.is_logarithmic { value.max(self.from).log10() } else { value };
         let from = scaled(self.from);
         let to = scaled(self.to);
         let fraction = (scaled(value) - from) / (to - from);
@@ -337,18 +344,18 @@ fn log_ticks(min: f64, max: f64) -> Vec<f64> {
 fn format_tick(value: f64) -> String {
     for (unit, name) in [(1e9, "G"), (1e6, "M"), (1e3, "k")] {
         if value >= unit {
-            return format!("{}{name}", trimmed(value / unit));
+            return format!("{}{name}", format_decimal(value / unit));
         }
     }
-    trimmed(value)
+    format_decimal(value)
 }
 
-fn trimmed(value: f64) -> String {
+fn format_decimal(value: f64) -> String {
     let text = format!("{value:.3}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
 }
 

@@ -17,7 +17,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub struct StallProbe {
     /// Dropping this sender stops the thread.
-    running: mpsc::Sender<()>,
+    stop_sender: mpsc::Sender<()>,
     thread: JoinHandle<io::Result<Duration>>,
 }
 
@@ -34,30 +34,30 @@ impl StallProbe {
     }
 
     fn start(step: impl Fn() -> io::Result<()> + Send + 'static) -> Result<Self> {
-        let (running, stopped) = mpsc::channel();
-        let watch = move || {
-            let mut longest = Duration::ZERO;
-            let mut last = Instant::now();
+        let (stop_sender, stop_receiver) = mpsc::channel();
+        let measure_stalls = move || {
+            let mut longest_stall = Duration::ZERO;
+            let mut last_wakeup = Instant::now();
             loop {
                 step()?;
                 let is_running =
-                    stopped.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout);
+                    stop_receiver.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout);
 
-                let slept = std::mem::replace(&mut last, Instant::now()).elapsed();
-                longest = longest.max(slept.saturating_sub(PROBE_INTERVAL));
+                let cycle_time = std::mem::replace(&mut last_wakeup, Instant::now()).elapsed();
+                longest_stall = longest_stall.max(cycle_time.saturating_sub(PROBE_INTERVAL));
                 if !is_running {
-                    return Ok(longest);
+                    return Ok(longest_stall);
                 }
             }
         };
 
-        let thread = Builder::new().name("probe".into()).spawn(watch);
-        Ok(Self { running, thread: thread.context("can't start a thread")? })
+        let thread = Builder::new().name("probe".into()).spawn(measure_stalls);
+        Ok(Self { stop_sender, thread: thread.context("can't start a thread")? })
     }
 
     /// Stops the probe, and returns the longest stall.
     pub fn stop(self) -> Result<Duration> {
-        drop(self.running);
+        drop(self.stop_sender);
         self.thread.join().ok().context("the probe panicked")?.context("the probe can't write")
     }
 }

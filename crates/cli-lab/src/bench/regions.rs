@@ -78,13 +78,14 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
 
     let mut cluster = args.nodes.start_with_latency(Some(trips.clone())).await?;
     // This call only creates the tenant; each region has its own client.
-    nodes::tenants(&cluster, 1, |config| config).await?;
+    nodes::connect_tenants(&cluster, 1, |config| config).await?;
     make_leader(&cluster, leader).await?;
 
     let regions = (0..trips.regions()).map(|node| Region::new(&cluster, node));
     let regions = regions.collect::<Result<Vec<Region>>>()?;
-    let measure =
-        |time| try_join_all(regions.iter().map(move |region| visits(region, args.rate, time)));
+    let measure = |time| {
+        try_join_all(regions.iter().map(move |region| simulate_users(region, args.rate, time)))
+    };
     measure(WARMUP).await?;
     let times = measure(Duration::from_secs(args.seconds)).await?;
 
@@ -124,14 +125,14 @@ pub(super) async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
     loop {
         let leader: &Client = cluster.client(cluster.leader(STEP_TIMEOUT).await?)?;
         // The transfer fails until the target node has caught up.
-        let transferred = leader.admin().transfer_leader(Some(id), STEP_TIMEOUT / 10).await;
-        if transferred.is_ok() && cluster.leader(STEP_TIMEOUT).await? == node {
+        let transfer_result = leader.admin().transfer_leader(Some(id), STEP_TIMEOUT / 10).await;
+        if transfer_result.is_ok() && cluster.leader(STEP_TIMEOUT).await? == node {
             return Ok(());
         }
 
         ensure!(
             Instant::now() < deadline,
-            "{} does not become the leader: {transferred:?}",
+            "{} does not become the leader: {transfer_result:?}",
             cluster.name(node)
         );
         sleep(Duration::from_millis(100)).await;
@@ -139,14 +140,14 @@ pub(super) async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
 }
 
 /// Simulates users for `time`. Returns the sorted latencies of each kind of call.
-async fn visits(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Duration>>> {
+async fn simulate_users(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Duration>>> {
     let started_at = Instant::now();
     let count = (time * rate).as_secs().div_ceil(CALLS.len() as u64);
     let visits = (0..count).map(async |_| {
         let number = random_seed()?;
         // Start at a random point within the run.
         sleep_until(started_at + time / 10_000 * (number % 10_000) as u32).await;
-        region.visit(&format!("{TENANT}-{number}-{}", random_seed()?)).await
+        region.simulate_user(&format!("{TENANT}-{number}-{}", random_seed()?)).await
     });
     let visits = try_join_all(visits).await?;
 

@@ -57,22 +57,22 @@ impl LoadSummary {
 
     /// Formats the summary. `operation_name` labels the throughput row.
     pub fn printout(&self, operation_name: &str) -> Printout {
-        let latency = |printout: Printout, name, label, us: u64| {
+        let add_latency = |printout: Printout, name, label, us: u64| {
             printout.json(name, us).row(label, format_latency(us))
         };
 
         let printout = Printout::default()
             .json("ops_per_s", self.ops_per_s)
             .row(&format!("{operation_name}/s"), format!("{:.0}", self.ops_per_s));
-        let printout = latency(printout, "p50_us", "p50", self.p50_us);
-        let printout = latency(printout, "p99_us", "p99", self.p99_us);
-        let printout = latency(printout, "p999_us", "p99.9", self.p999_us);
-        let printout = latency(printout, "longest_us", "longest wait", self.max_us);
+        let printout = add_latency(printout, "p50_us", "p50", self.p50_us);
+        let printout = add_latency(printout, "p99_us", "p99", self.p99_us);
+        let printout = add_latency(printout, "p999_us", "p99.9", self.p999_us);
+        let printout = add_latency(printout, "longest_us", "longest wait", self.max_us);
         let printout = match self.disk_stall_us {
-            Some(us) => latency(printout, "disk_standstill_us", "disk's longest pause", us),
+            Some(us) => add_latency(printout, "disk_standstill_us", "disk's longest pause", us),
             None => printout,
         };
-        latency(printout, "standstill_us", "machine's longest pause", self.stall_us)
+        add_latency(printout, "standstill_us", "machine's longest pause", self.stall_us)
             .json("server_cpu_s_per_1k", self.server_cpu_s_per_1k)
             .row("nodes' CPU per 1,000", format!("{:.4} s", self.server_cpu_s_per_1k))
             .labelled("log_syncs", "log syncs, all nodes", self.log_syncs)

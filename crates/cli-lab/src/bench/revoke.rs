@@ -43,7 +43,7 @@ const REVOKED_RANGE: &str = "10.0.0.0/8";
 /// The number of concurrent calls during the final verification of all families.
 const CONCURRENCY: usize = 256;
 /// The number of unmeasured callers that rotate families inside the revoked range.
-const PROBE_CALLERS: usize = 8;
+const INSIDE_CALLERS: usize = 8;
 /// Interval for polling the sweep's progress.
 const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between progress messages.
@@ -96,9 +96,16 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     }
 
     let mut cluster = args.nodes.start().await?;
-    let tenants = nodes::tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
+    let tenants = nodes::connect_tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
     let tenant = tenants[0].clone();
-    let filled = fill::fill(&tenants, args.families, parallel::BULK_CALLERS, None, family).await?;
+    let filled = fill::create_families(
+        &tenants,
+        args.families,
+        parallel::BULK_CALLERS,
+        None,
+        family_with_address,
+    )
+    .await?;
     let (inside, outside) = split(filled);
 
     let result = measure(&args, &tenant, inside, outside).await?;
@@ -119,7 +126,7 @@ fn is_inside(number: u32) -> bool {
     number.is_multiple_of(2)
 }
 
-fn family(number: u32) -> NewFamily {
+fn family_with_address(number: u32) -> NewFamily {
     let ip = if is_inside(number) { load::inside_ip(number) } else { load::outside_ip(number) };
     fill::default_family(number).ip(&ip)
 }
@@ -151,28 +158,35 @@ async fn measure(
     outside: Vec<Family>,
 ) -> Result<RunResult> {
     let state = Arc::new(RunState::new());
-    let start = |share| tokio::spawn(load::rotate(tenant.clone(), share, Arc::clone(&state)));
-    let callers: Vec<_> =
-        distribute(outside, args.in_flight as usize).into_iter().map(start).collect();
-    let probe = |share| tokio::spawn(load::probe(tenant.clone(), share, Arc::clone(&state)));
-    let probes: Vec<_> = distribute(inside, PROBE_CALLERS).into_iter().map(probe).collect();
+    let spawn_outside_caller = |share| {
+        tokio::spawn(load::rotate_outside_families(tenant.clone(), share, Arc::clone(&state)))
+    };
+    let callers: Vec<_> = distribute(outside, args.in_flight as usize)
+        .into_iter()
+        .map(spawn_outside_caller)
+        .collect();
+    let spawn_inside_caller = |share| {
+        tokio::spawn(load::rotate_inside_families(tenant.clone(), share, Arc::clone(&state)))
+    };
+    let inside_callers: Vec<_> =
+        distribute(inside, INSIDE_CALLERS).into_iter().map(spawn_inside_caller).collect();
 
     sleep(Duration::from_secs(args.warmup)).await;
     let measurement_start = state.elapsed();
     sleep(Duration::from_secs(args.seconds)).await;
 
-    let requested = state.elapsed();
+    let requested_at = state.elapsed();
     let cut = Cut::of_whole_tenant().ip(REVOKED_RANGE).reason("bench");
     let revocation = tenant.revoke_matching(cut, STEP_TIMEOUT).await?.revocation;
-    let acknowledged = state.elapsed();
+    let acknowledged_at = state.elapsed();
     state.set_revoked(revocation);
     print_stderr(&format!(
         "revoked at {revocation} in {:.1} ms",
-        (acknowledged - requested).as_secs_f64() * 1_000.0
+        (acknowledged_at - requested_at).as_secs_f64() * 1_000.0
     ));
 
     let (sweep, sweep_duration) = wait_for_sweep(tenant, revocation).await?;
-    let swept = state.elapsed();
+    let swept_at = state.elapsed();
 
     sleep(Duration::from_secs(args.seconds)).await;
     let end = state.elapsed();
@@ -186,11 +200,11 @@ async fn measure(
         samples.extend(share.samples);
         outside.extend(share.families);
     }
-    for probe in probes {
-        inside.extend(probe.await.context("a caller panicked")??);
+    for inside_caller in inside_callers {
+        inside.extend(inside_caller.await.context("a caller panicked")??);
     }
 
-    let timeline = Timeline { measurement_start, requested, acknowledged, swept, end };
+    let timeline = Timeline { measurement_start, requested_at, acknowledged_at, swept_at, end };
     Ok(RunResult { timeline, samples, revocation, sweep, sweep_duration, inside, outside })
 }
 

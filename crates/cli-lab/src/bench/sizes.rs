@@ -161,14 +161,14 @@ async fn wait_until_idle(clusters: &[SizedCluster]) {
     }
 
     let node_cpu_times = |cluster: &Cluster| cluster.cpu_times(&Vec::from_iter(0..cluster.len()));
-    let cpu =
+    let all_cpu_times =
         || clusters.iter().flat_map(|sized| node_cpu_times(&sized.cluster)).collect::<Vec<_>>();
 
     let started_at = Instant::now();
-    let mut before = cpu();
+    let mut before = all_cpu_times();
     while started_at.elapsed() < IDLE_TIMEOUT {
         sleep(IDLE_SAMPLE_INTERVAL).await;
-        let now = cpu();
+        let now = all_cpu_times();
         if now.iter().zip(before).all(|(now, before)| *now < before + IDLE_SAMPLE_INTERVAL / 5) {
             return;
         }
@@ -182,12 +182,13 @@ impl SizedCluster {
         let mut nodes = args.nodes.clone();
         nodes.dir = nodes.dir.map(|dir| dir.join(format!("families-{families}")));
         let cluster = nodes.start().await?;
-        let tenants = nodes::tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
+        let tenants =
+            nodes::connect_tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
 
         let mut footprint = Footprint::empty(&cluster);
         let deadline = Instant::now() + Duration::from_secs(args.fill_seconds);
         let meter = UsageMeter::start(&cluster).await?;
-        let filled = fill::fill(
+        let filled = fill::create_families(
             &tenants,
             families,
             parallel::BULK_CALLERS,
@@ -221,9 +222,10 @@ impl SizedCluster {
         let warmup = Duration::from_secs(args.warmup);
         let time = Duration::from_secs(args.seconds);
         let callers = std::mem::take(&mut self.callers);
-        let (callers, measured) = load::measure(&self.cluster, callers, warmup, time, rate).await?;
+        let (callers, measurement) =
+            load::measure(&self.cluster, callers, warmup, time, rate).await?;
         self.callers = callers;
-        Ok(LoadSummary::new(&measured))
+        Ok(LoadSummary::new(&measurement))
     }
 
     /// Measures a node's restart and a new node's join, then verifies every family.
@@ -235,7 +237,7 @@ impl SizedCluster {
         let join = load.run_during(recovery::join(&mut self.cluster)).await?;
         let (callers, _) = load.stop().await?;
 
-        rotate::check(
+        rotate::verify_generations(
             &self.tenants,
             Caller::gather(callers),
             Some(Instant::now() + VERIFY_TIMEOUT),

@@ -91,8 +91,8 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     print_stderr(&format!("{tokens} tokens are on the list after {tracked_s:.1} s"));
 
     let started = Instant::now();
-    let (bytes, _) = list.fetch().await?;
-    let first_s = started.elapsed().as_secs_f64();
+    let (initial_bytes, _) = list.fetch().await?;
+    let first_fetch_s = started.elapsed().as_secs_f64();
 
     // Measure how long each kind of revocation takes to appear in the list.
     let mut delays = Vec::new();
@@ -127,7 +127,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     delays.push(("another tenth suspended", list.wait_for(token_for_client(4)?, started).await?));
 
     let (last_bytes, bits) = list.fetch().await?;
-    let mismatches = compare(&tenant, &tracked_tokens, &bits).await?;
+    let mismatches = count_mismatches(&tenant, &tracked_tokens, &bits).await?;
     let revoked = tracked_tokens.iter().filter(|token| is_set(&bits, token)).count();
     let resident = cluster.memory().first().copied().flatten().map(|memory| memory.now_bytes);
     cluster.stop_all(Duration::from_secs(20)).await?;
@@ -147,13 +147,13 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         .labelled("wrong", "bits that are wrong", mismatches)
         .json("tracked_per_s", tracked_per_s)
         .row("indexes assigned", format!("{tracked_per_s}/s"))
-        .json("first_s", rounded(first_s))
-        .row("first list", format!("{:.2} s", rounded(first_s)))
-        .row("list, nothing revoked", format!("{bytes} B"))
+        .json("first_s", rounded(first_fetch_s))
+        .row("first list", format!("{:.2} s", rounded(first_fetch_s)))
+        .row("list, nothing revoked", format!("{initial_bytes} B"))
         .row("list at the end", format!("{last_bytes} B"))
         // Seconds from before a revocation until a fetched list contained it.
         .parts("shown", delays)
-        .json("bytes_before", bytes)
+        .json("bytes_before", initial_bytes)
         .json("bytes", last_bytes)
         .json_if("resident_bytes", resident);
     format.print(&printout)?;
@@ -175,7 +175,7 @@ struct TrackedToken {
 
 /// Adds `tokens` tokens to the status list.
 async fn track(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
-    let tracked = (0..tokens).map(|number| async move {
+    let requests = (0..tokens).map(|number| async move {
         let names = TokenNames::new(number);
         let claims = Claims { position: None, ..names.claims(Position::default()) };
         let response = tenant.track_access_token(&claims, None, STEP_TIMEOUT).await?;
@@ -183,11 +183,15 @@ async fn track(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
         let position = response.position;
         Ok::<_, anyhow::Error>(TrackedToken { index, number, position })
     });
-    futures::stream::iter(tracked).buffer_unordered(CONCURRENCY).try_collect().await
+    futures::stream::iter(requests).buffer_unordered(CONCURRENCY).try_collect().await
 }
 
 /// Counts the bits that differ from the results of `CheckAccess`.
-async fn compare(tenant: &Tenant, tracked_tokens: &[TrackedToken], bits: &[u8]) -> Result<usize> {
+async fn count_mismatches(
+    tenant: &Tenant,
+    tracked_tokens: &[TrackedToken],
+    bits: &[u8],
+) -> Result<usize> {
     let chunks = tracked_tokens.chunks(CHECK_BATCH_SIZE).map(|tokens| async move {
         let names: Vec<_> =
             tokens.iter().map(|token| (TokenNames::new(token.number), token.position)).collect();

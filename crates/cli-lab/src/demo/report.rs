@@ -132,11 +132,11 @@ mod tests {
         drill.totals.reused = 0;
         assert!(!is_ok(&drill));
 
-        let unset: [fn(&mut Totals); 4] =
+        let resets: [fn(&mut Totals); 4] =
             [|t| t.codes = 0, |t| t.grants = 0, |t| t.stale_refused = 0, |t| t.denied = 0];
-        for unset in unset {
+        for reset in resets {
             let mut drill = passing_drill();
-            unset(&mut drill.totals);
+            reset(&mut drill.totals);
             assert!(!is_ok(&drill));
         }
 

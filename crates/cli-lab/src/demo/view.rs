@@ -32,7 +32,7 @@ pub struct View {
     is_terminal: bool,
     started: Instant,
     drawn_lines: usize,
-    last: (Instant, Totals),
+    last_update: (Instant, Totals),
 }
 
 impl View {
@@ -43,7 +43,7 @@ impl View {
             is_terminal: io::stderr().is_terminal(),
             started: now,
             drawn_lines: 0,
-            last: (now, Totals::default()),
+            last_update: (now, Totals::default()),
         }
     }
 
@@ -55,20 +55,20 @@ impl View {
     /// Prints an event on a line that later updates don't erase.
     pub fn print_event(&mut self, message: &str) {
         let line = format!("{} {message}", format_elapsed(self.started.elapsed()));
-        emit(&self.erase());
+        emit(&self.take_erase_sequence());
         jeton_cli_base::output::print_stderr(&line);
     }
 
     /// Prints the current state. Replaces the last update on a terminal.
     pub fn update(&mut self, totals: Totals, nodes: &[NodeLine]) {
         let now = Instant::now();
-        let (before, old) = self.last;
-        let rate = rate(totals.rotated - old.rotated, now - before);
-        self.last = (now, totals);
+        let (previous_time, previous_totals) = self.last_update;
+        let rate = rate(totals.rotated - previous_totals.rotated, now - previous_time);
+        self.last_update = (now, totals);
 
         let text = if self.is_terminal {
             let lines = format_live(self.started.elapsed(), totals, rate, nodes);
-            let erase = self.erase();
+            let erase = self.take_erase_sequence();
             self.drawn_lines = lines.lines().count();
             erase + &lines
         } else {
@@ -79,13 +79,13 @@ impl View {
 
     /// Erases the lines of the last update from the terminal.
     pub fn finish(&mut self) {
-        let erase = self.erase();
+        let erase = self.take_erase_sequence();
         emit(&erase);
     }
 
     /// Returns the escape sequence that erases the last update, and resets the count of drawn
     /// lines.
-    fn erase(&mut self) -> String {
+    fn take_erase_sequence(&mut self) -> String {
         match std::mem::take(&mut self.drawn_lines) {
             0 => String::new(),
             // Move the cursor up, and clear the rest of the screen.
@@ -145,13 +145,13 @@ mod tests {
     #[test]
     fn last_update_is_erased_exactly_once() {
         let mut view = View { is_terminal: true, ..View::new() };
-        assert_eq!(view.erase(), "");
+        assert_eq!(view.take_erase_sequence(), "");
 
         let nodes = [NodeLine { name: "node-1".into(), role: "leader", applied: Some(9) }];
         view.update(Totals::default(), &nodes);
         assert_eq!(view.drawn_lines, 3);
-        assert_eq!(view.erase(), "\x1b[3A\x1b[J");
-        assert_eq!(view.erase(), "");
+        assert_eq!(view.take_erase_sequence(), "\x1b[3A\x1b[J");
+        assert_eq!(view.take_erase_sequence(), "");
     }
 
     #[test]

@@ -122,7 +122,7 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
             let printout = Printout::default()
                 .json("name", caller.name.clone())
                 .row("you are", caller.name.unwrap_or_else(anonymous))
-                .field("roles", roles(&caller.grants));
+                .field("roles", format_roles(&caller.grants));
             format.print(&printout)?;
         }
         AccessCommand::Grant { name, role, tenant, certificates } => {
@@ -152,7 +152,7 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
             let mut identity = get_identity(&admin, &name, timeout).await?;
             let grant = Grant { role, tenant: parse_tenant(tenant)? };
             if !identity.grants.contains(&grant) {
-                let current_roles = roles(&identity.grants).join(", ");
+                let current_roles = format_roles(&identity.grants).join(", ");
                 return Err(Usage::error(format!(
                     "{name} has no such role; it has: {current_roles}"
                 )));
@@ -186,11 +186,11 @@ async fn run_key_command(
         KeyCommand::Add { name, options } => {
             let mut identity = get_or_new(admin, &name, timeout).await?;
             let is_new = identity.version == 0;
-            let ends_at = options.apply_expiry(&mut identity.keys);
+            let expires_at = options.apply_expiry(&mut identity.keys);
 
             let key = ApiKey::random(&OsEntropy)?;
             let request =
-                admin.set_identity_with_streams(&identity, Some((&key, ends_at)), timeout);
+                admin.set_identity_with_streams(&identity, Some((&key, expires_at)), timeout);
             let (updated, streams) =
                 store_then_register(options.to.as_deref(), key.reveal(), request).await?;
 
@@ -247,18 +247,18 @@ async fn get_identity(admin: &Admin, name: &str, timeout: Duration) -> anyhow::R
     Ok(identity)
 }
 
-fn roles(grants: &[Grant]) -> Vec<String> {
-    let role = |grant: &Grant| match &grant.tenant {
+fn format_roles(grants: &[Grant]) -> Vec<String> {
+    let format_grant = |grant: &Grant| match &grant.tenant {
         Some(tenant) => format!("{} in {tenant}", grant.role.name()),
         None => grant.role.name().to_owned(),
     };
-    grants.iter().map(role).collect()
+    grants.iter().map(format_grant).collect()
 }
 
 fn printout(identity: Identity) -> Printout {
     Printout::default()
         .field("name", identity.name)
-        .field("roles", roles(&identity.grants))
+        .field("roles", format_roles(&identity.grants))
         .field("certificates", identity.certificates)
         .json("keys", key_options::list(&identity.keys))
         .row("keys", key_options::describe_keys(&identity.keys))

@@ -95,8 +95,8 @@ pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::R
                 ("event.outcome", outcome),
             ];
             let is_match = |line: &Value| {
-                let field_matches = |(name, want): &(&str, Option<String>)| {
-                    want.as_ref().is_none_or(|want| line[name].as_str() == Some(want))
+                let field_matches = |(name, expected): &(&str, Option<String>)| {
+                    expected.as_ref().is_none_or(|expected| line[name].as_str() == Some(expected))
                 };
                 let timestamp =
                     line["@timestamp"].as_str().and_then(|timestamp| time::parse(timestamp).ok());
@@ -167,29 +167,29 @@ async fn verify(
     // written in between would seem to be missing from its log.
     let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
 
-    let mut names = Vec::new();
+    let mut source_names = Vec::new();
     let mut lines = Vec::new();
     let mut parsed_lines = Vec::new();
     let mut unchecked = Vec::new();
     let mut members = Vec::new();
 
     for source in sources {
-        let file = names.len();
+        let file = source_names.len();
         let first_index = lines.len();
-        names.push(source.to_string());
-        let read = source.for_each_line(connection, |number, line| {
-            let found = ParsedLine::parse(line);
+        source_names.push(source.to_string());
+        let read = source.for_each_line(connection, |line_number, line| {
+            let parsed_line = ParsedLine::parse(line);
             lines.push(LogLine {
                 file,
-                number,
-                chain: found.as_ref().map(|parsed| parsed.line.chain),
-                sequence: found.as_ref().and_then(|parsed| parsed.sequence),
-                mac: found.as_ref().map(|parsed| parsed.line.code),
-                previous_mac: found.as_ref().and_then(|parsed| parsed.previous_mac),
-                removed: found.as_ref().and_then(|parsed| parsed.removed_through),
+                line_number,
+                chain: parsed_line.as_ref().map(|parsed| parsed.line.chain),
+                sequence: parsed_line.as_ref().and_then(|parsed| parsed.sequence),
+                mac: parsed_line.as_ref().map(|parsed| parsed.line.code),
+                previous_mac: parsed_line.as_ref().and_then(|parsed| parsed.previous_mac),
+                removed_up_to: parsed_line.as_ref().and_then(|parsed| parsed.removed_through),
                 genuine: false,
             });
-            parsed_lines.extend(found.map(|parsed| (lines.len() - 1, parsed.line)));
+            parsed_lines.extend(parsed_line.map(|parsed| (lines.len() - 1, parsed.line)));
             Ok(())
         });
 
@@ -199,7 +199,7 @@ async fn verify(
                 // Discard the partly read log, so that its end is not reported as removed.
                 lines.truncate(first_index);
                 parsed_lines.retain(|(index, _)| *index < first_index);
-                unchecked.push(format!("{}: {error:#}", names[file]));
+                unchecked.push(format!("{}: {error:#}", source_names[file]));
             }
             (read, LogSource::File(_)) => read?,
         }
@@ -240,7 +240,7 @@ async fn verify(
     let printout = Printout::result(result)
         .field("lines", lines.len())
         .parts("logs", checked_chains.iter().map(log))
-        .parts("faults", faults.iter().map(|fault| fault_printout(fault, &names)))
+        .parts("faults", faults.iter().map(|fault| fault_printout(fault, &source_names)))
         .notes(unchecked.iter().map(|log| format!("not checked: {log}")))
         .json("unseen", unchecked);
     Ok((printout, exit))
@@ -249,7 +249,7 @@ async fn verify(
 /// Formats a tampering fault, with its location, if any, and the affected sequence numbers.
 fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
     let location = fault.location();
-    let numbers = fault.numbers();
+    let numbers = fault.sequence_range();
     let prefix =
         location.map(|(file, line)| format!("{}:{line}: ", names[file])).unwrap_or_default();
 

@@ -101,46 +101,47 @@ pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow:
         ));
     }
 
-    let admin = async || connect::client(&args.connection).await.map(|client| client.admin());
+    let connect_admin =
+        async || connect::client(&args.connection).await.map(|client| client.admin());
     let timeout = args.connection.timeout;
     let printout = match args.command {
-        ClusterCommand::Status => status::printout(admin().await?.status(timeout).await?),
+        ClusterCommand::Status => status::printout(connect_admin().await?.status(timeout).await?),
         // These two commands query each node separately.
         ClusterCommand::Check => return check::run(&args.connection, format).await,
         ClusterCommand::Bundle { to } => return bundle::run(&args.connection, &to, format).await,
         ClusterCommand::Init { members } => {
-            let response = admin().await?.init(&members, timeout).await?;
+            let response = connect_admin().await?.init(&members, timeout).await?;
             let result = if response.created { "CREATED" } else { "EXISTS" };
             Printout::result(result).field("cluster", response.cluster.to_string())
         }
         ClusterCommand::Add { peer_address, voter } => {
-            let node = admin().await?.add_member(&peer_address, voter, timeout).await?;
+            let node = connect_admin().await?.add_member(&peer_address, voter, timeout).await?;
             Printout::result("ADDED").labelled("node_id", "node", node)
         }
         ClusterCommand::Promote { node } => {
-            admin().await?.promote_member(node, timeout).await?;
+            connect_admin().await?.promote_member(node, timeout).await?;
             Printout::result("PROMOTED").labelled("node_id", "node", node)
         }
         ClusterCommand::Remove { node } => {
-            admin().await?.remove_member(node, timeout).await?;
+            connect_admin().await?.remove_member(node, timeout).await?;
             Printout::result("REMOVED").labelled("node_id", "node", node)
         }
         ClusterCommand::TransferLeader { node } => {
-            let leader = admin().await?.transfer_leader(node, timeout).await?;
+            let leader = connect_admin().await?.transfer_leader(node, timeout).await?;
             Printout::result("TRANSFERRED").labelled("leader_id", "leader", leader)
         }
-        ClusterCommand::LocalChecks(set) => {
-            local_checks::set(&admin().await?, set, timeout).await?
+        ClusterCommand::LocalChecks(subcommand) => {
+            local_checks::set(&connect_admin().await?, subcommand, timeout).await?
         }
         ClusterCommand::Checkpoint { base } => {
-            let written = admin().await?.checkpoint(base, timeout).await?;
+            let checkpoint = connect_admin().await?.checkpoint(base, timeout).await?;
             Printout::result("WRITTEN")
-                .labelled("checkpoint_index", "checkpoint at index", written.index)
-                .json_if("base_index", written.base_index)
-                .rows(written.base_index.map(|index| ("base at index", index.to_string())))
+                .labelled("checkpoint_index", "checkpoint at index", checkpoint.index)
+                .json_if("base_index", checkpoint.base_index)
+                .rows(checkpoint.base_index.map(|index| ("base at index", index.to_string())))
         }
         ClusterCommand::SetClockBack => {
-            let by_ms = admin().await?.set_clock_back(timeout).await?.0;
+            let by_ms = connect_admin().await?.set_clock_back(timeout).await?.0;
             Printout::result("SET_BACK")
                 .json("by_ms", by_ms)
                 .row("by", format!("{} s", by_ms / 1_000))

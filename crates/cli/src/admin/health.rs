@@ -34,11 +34,11 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
         apply_node_tls(&mut connection, |name| std::env::var(name).ok())?;
     }
 
-    let has_others = connection.endpoints.len() > 1;
+    let has_more_endpoints = connection.endpoints.len() > 1;
     connection.endpoints.truncate(1);
     let client = connect::client(&connection).await.map_err(|error| {
         let scope = "only the first address was tried (jeton status shows the whole cluster)";
-        if has_others { error.context(scope) } else { error }
+        if has_more_endpoints { error.context(scope) } else { error }
     })?;
 
     let mut is_ready = client.admin().serves(connection.timeout).await?;

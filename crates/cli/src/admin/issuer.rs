@@ -98,13 +98,13 @@ pub async fn run(args: ClusterScoped<IssuerCommand>, format: Format) -> anyhow::
 }
 
 /// Adds the algorithm to `change`, and the private key if `--key` names a file.
-fn with_key(change: IssuerChange, new: KeyArgs) -> anyhow::Result<IssuerChange> {
-    let KeyArgs { key, key_id: id, algorithm } = new;
+fn with_key(change: IssuerChange, key_args: KeyArgs) -> anyhow::Result<IssuerChange> {
+    let KeyArgs { key, key_id: id, algorithm } = key_args;
     let change = change.algorithm(&algorithm);
     let Some(file) = key else { return Ok(change) };
 
-    let unreadable = |error| Usage::error(format!("cannot read {}: {error}", file.display()));
-    let bytes = jeton_server::text::read_bytes(&file).map_err(unreadable)?;
+    let read_error = |error| Usage::error(format!("cannot read {}: {error}", file.display()));
+    let bytes = jeton_server::text::read_bytes(&file).map_err(read_error)?;
     // Text around the key, such as the names that `openssl pkcs12` writes, may be in any encoding.
     let pem =
         jeton_server::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));

@@ -31,9 +31,10 @@ impl KeyOptions {
     pub fn apply_expiry(&self, keys: &mut Vec<HeldKey>) -> Option<UnixMs> {
         let now = now();
         if let Some(others_end_in) = self.others_end_in {
-            let end = add_duration(now, others_end_in);
+            let latest_expiry = add_duration(now, others_end_in);
             for key in &mut *keys {
-                key.ends_at = Some(key.ends_at.map_or(end, |ends_at| ends_at.min(end)));
+                key.ends_at =
+                    Some(key.ends_at.map_or(latest_expiry, |ends_at| ends_at.min(latest_expiry)));
             }
         }
 
@@ -60,13 +61,13 @@ where
         jeton_pki::write(path, &format!("{text}\n"), false, advice)?;
     }
 
-    let registration = registration.await;
-    if registration.is_err()
+    let result = registration.await;
+    if result.is_err()
         && let Some(path) = file
     {
         jeton_pki::remove(path);
     }
-    Ok(registration?)
+    Ok(result?)
 }
 
 /// Adds the new key or secret, which is the last of `keys`, to the printout of its owner. The

@@ -156,8 +156,8 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
                 client.introspect = OauthReach::Any;
             }
             // Version 0 means that the cluster doesn't store the client yet.
-            let is_new = client.version == 0 && client.kind == OauthKind::Confidential;
-            if is_new {
+            let is_new_confidential = client.version == 0 && client.kind == OauthKind::Confidential;
+            if is_new_confidential {
                 client.revoke = OauthReach::Own;
             }
 
@@ -165,9 +165,10 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
             client.introspect = introspect.unwrap_or(client.introspect);
             client.access_token_kind = access_token_kind.or(client.access_token_kind);
 
-            let set = admin.set_oauth_client(&client, None, timeout).await?;
-            let can_authenticate = set.kind == OauthKind::Public || !set.secrets.is_empty();
-            format.print(&printout(set))?;
+            let stored_client = admin.set_oauth_client(&client, None, timeout).await?;
+            let can_authenticate =
+                stored_client.kind == OauthKind::Public || !stored_client.secrets.is_empty();
+            format.print(&printout(stored_client))?;
 
             if !can_authenticate {
                 let ClientArgs { id, tenant } = named;
@@ -204,13 +205,20 @@ async fn run_secret_command(
             let secret = OauthSecret::random(&OsEntropy)?;
             let hash = sha256.unwrap_or_else(|| secret.hash());
 
-            let set = admin.set_oauth_client(&client, Some((hash, ends_at)), timeout);
-            let set = store_then_register(options.to.as_deref(), secret.reveal(), set).await?;
+            let registration = admin.set_oauth_client(&client, Some((hash, ends_at)), timeout);
+            let stored_client =
+                store_then_register(options.to.as_deref(), secret.reveal(), registration).await?;
 
             let owner = Printout::default().field("client", named.id);
             let file = options.to.as_deref();
-            let displayed = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
-            format.print(&key_options::add_new_key(owner, &set.secrets, "secret", displayed, file))
+            let secret_to_print = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
+            format.print(&key_options::add_new_key(
+                owner,
+                &stored_client.secrets,
+                "secret",
+                secret_to_print,
+                file,
+            ))
         }
         SecretCommand::Remove { named, number } => {
             let mut client = get_client(admin, &named, timeout).await?;
@@ -228,20 +236,25 @@ async fn run_secret_command(
 /// with version 0.
 async fn find_or_new_client(
     admin: &Admin,
-    named: &ClientArgs,
+    client_args: &ClientArgs,
     timeout: Duration,
 ) -> Result<OauthClient> {
-    let all = admin.oauth_clients(timeout).await?;
-    let existing =
-        all.into_iter().find(|client| client.id == named.id && client.tenant == named.tenant);
-    Ok(existing.unwrap_or_else(|| OauthClient::new(&named.tenant, &named.id)))
+    let clients = admin.oauth_clients(timeout).await?;
+    let existing = clients
+        .into_iter()
+        .find(|client| client.id == client_args.id && client.tenant == client_args.tenant);
+    Ok(existing.unwrap_or_else(|| OauthClient::new(&client_args.tenant, &client_args.id)))
 }
 
 /// Fetches a client from the cluster. Fails with a usage error if the client doesn't exist.
-async fn get_client(admin: &Admin, named: &ClientArgs, timeout: Duration) -> Result<OauthClient> {
-    let client = find_or_new_client(admin, named, timeout).await?;
+async fn get_client(
+    admin: &Admin,
+    client_args: &ClientArgs,
+    timeout: Duration,
+) -> Result<OauthClient> {
+    let client = find_or_new_client(admin, client_args, timeout).await?;
     if client.version == 0 {
-        let ClientArgs { id, tenant } = named;
+        let ClientArgs { id, tenant } = client_args;
         let message = format!(
             "the tenant {tenant} has no client {id}: `jeton oauth-client set {id} --tenant \
              {tenant}` creates it"

@@ -98,8 +98,10 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
             jeton_pki::write(&certificate, &issued.certificate, false, advice)?;
             printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
         }
-        PkiCommand::Node(issue) => issue.issue_certificate(Purpose::Node)?,
-        PkiCommand::Client(issue) => issue.issue_certificate(Purpose::Client)?,
+        PkiCommand::Node(certificate_args) => certificate_args.issue_certificate(Purpose::Node)?,
+        PkiCommand::Client(certificate_args) => {
+            certificate_args.issue_certificate(Purpose::Client)?
+        }
     };
 
     format.print(&report)?;

@@ -44,7 +44,7 @@ pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
         return format.print(&fetch_report(&admin, timeout).await?).map(|()| Exit::Ok);
     }
 
-    let is_redrawn = format == Format::Table && Screen::detect(io::stdout()).can_redraw();
+    let should_redraw = format == Format::Table && Screen::detect(io::stdout()).can_redraw();
     loop {
         let report = fetch_report(&admin, timeout.min(WATCH_INTERVAL)).await;
         let report =
@@ -53,7 +53,7 @@ pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
 
         let text = format.render_for(&report, Screen::detect(io::stdout()))?;
         // The escape sequences move the cursor to the top and clear the screen.
-        if !output::write(&if is_redrawn { format!("\x1b[H\x1b[J{text}") } else { text })? {
+        if !output::write(&if should_redraw { format!("\x1b[H\x1b[J{text}") } else { text })? {
             return Ok(Exit::Ok);
         }
 
@@ -100,13 +100,14 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
         ])
     });
 
-    let active = overview.active_logins.zip(overview.active_sessions).map(|(logins, sessions)| {
-        format!(
-            "The latest count found {} and {}.",
-            format_count(logins, "active login"),
-            format_count(sessions, "session")
-        )
-    });
+    let active_logins_note =
+        overview.active_logins.zip(overview.active_sessions).map(|(logins, sessions)| {
+            format!(
+                "The latest count found {} and {}.",
+                format_count(logins, "active login"),
+                format_count(sessions, "session")
+            )
+        });
 
     let sample = overview.samples.last();
     let traffic = sample.filter(|sample| sample.calls > 0).map(|sample| {
@@ -130,25 +131,25 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
                 .iter()
                 .any(|peer| peer.node_id == member.node_id && peer.silent.is_none())
     });
-    let unreported = unreported
+    let unreported_notes = unreported
         .map(|member| format!("Node {} has not answered. Check whether it runs.", member.node_id));
 
-    let election = (status.problems.is_empty()
+    let election_note = (status.problems.is_empty()
         && !status.members.iter().any(|member| member.leader))
     .then_some("The nodes are electing a leader, and calls wait for that. Ask again in a moment.");
-    let peers = status.members.iter().any(|member| member.silent.is_some()).then_some(
+    let addresses_note = status.members.iter().any(|member| member.silent.is_some()).then_some(
         "A node has two addresses: the table shows the one for clients, and a report the peer \
          address, which other nodes use.",
     );
 
     table
         .note(format!("\n{}", overview.summary))
-        .notes(unreported)
-        .notes(election)
-        .notes(active)
+        .notes(unreported_notes)
+        .notes(election_note)
+        .notes(active_logins_note)
         .notes(traffic)
         .notes(problems.map(|message| format!("\nNode {} reports: {message}", status.node_id)))
-        .notes(peers)
+        .notes(addresses_note)
         .notes(status.unprotected.iter().map(|message| format!("Not protected: {message}")))
         .json("summary", overview.summary.as_str())
         .json("active_logins", overview.active_logins)

@@ -139,8 +139,8 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
                 _ => None,
             };
 
-            let existing = admin.streams(&tenant, timeout).await?;
-            let existing = existing.into_iter().find(|stream| stream.id == id);
+            let streams = admin.streams(&tenant, timeout).await?;
+            let existing = streams.into_iter().find(|stream| stream.id == id);
             let mut stream = match (existing, delivery) {
                 (Some(mut existing), delivery) => {
                     existing.delivery = delivery.unwrap_or(existing.delivery);
@@ -169,10 +169,10 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
             };
 
             let authorization = authorization_from.map(|name| {
-                let unset = |_| {
+                let unset_error = |_| {
                     Usage::error(format!("the environment variable {name} is not set, or not text"))
                 };
-                std::env::var(&name).map_err(unset)
+                std::env::var(&name).map_err(unset_error)
             });
             let authorization = authorization.transpose()?.unwrap_or_default();
             format.print(&printout(admin.set_stream(&stream, &authorization, timeout).await?))?;

@@ -206,7 +206,7 @@ fn key_printout(result: &'static str, tenant: String, kid: Kid) -> Printout {
 fn printout(view: TenantView) -> Printout {
     let settings = view.settings;
     let compromised: Vec<u16> = view.compromised.iter().map(|kid| kid.0).collect();
-    let limit = match settings.rotations_per_s {
+    let rotation_limit = match settings.rotations_per_s {
         0 => "no limit".to_owned(),
         rate => format!("{rate}/s, burst {}", settings.rotation_burst),
     };
@@ -223,7 +223,7 @@ fn printout(view: TenantView) -> Printout {
         .duration("access_ttl_max_ms", "longest access token", settings.access_ttl_max.0)
         .json("rotation_burst", settings.rotation_burst)
         .json("rotations_per_s", settings.rotations_per_s)
-        .row("rotations of a family", limit)
+        .row("rotations of a family", rotation_limit)
         .labelled("shadow", "shadow mode", settings.shadow)
         .json("families_max_soft", settings.families_max_soft)
         .row(
@@ -246,8 +246,9 @@ fn printout(view: TenantView) -> Printout {
 /// Formats a tenant's counts of active logins and sessions.
 fn logins(logins: ActiveLogins) -> Printout {
     let clients = logins.clients.iter();
-    let largest = clients.clone().take(TOP_CLIENTS_MAX);
-    let largest: Vec<_> = largest.map(|(client, count)| format!("{client} {count}")).collect();
+    let top_clients = clients.clone().take(TOP_CLIENTS_MAX);
+    let top_clients: Vec<_> =
+        top_clients.map(|(client, count)| format!("{client} {count}")).collect();
     let clients = clients.map(|(client, families)| {
         Printout::default().json("client", client.as_str()).json("families", *families)
     });
@@ -256,7 +257,7 @@ fn logins(logins: ActiveLogins) -> Printout {
         .labelled("families", "logins", logins.families)
         .field("sessions", logins.sessions)
         .json("clients", clients.collect::<Json>())
-        .rows((!largest.is_empty()).then(|| ("logins of clients", largest.join(", "))))
+        .rows((!top_clients.is_empty()).then(|| ("logins of clients", top_clients.join(", "))))
         .json("position", logins.position.to_string())
         .json("at_unix_ms", logins.at.0)
 }

@@ -36,8 +36,8 @@ fn id_with_leading_dash_is_accepted() {
             let Parsed::Session(args) = cli.command else { panic!("{words:?}") };
             let SessionCommand::Show { session } = args.command else { panic!("{words:?}") };
             assert_eq!(session, id, "{words:?}");
-            let json = words.iter().any(|word| word.ends_with("json") && *word != id);
-            assert_eq!(cli.output == Format::Json, json, "{words:?}");
+            let expects_json = words.iter().any(|word| word.ends_with("json") && *word != id);
+            assert_eq!(cli.output == Format::Json, expects_json, "{words:?}");
         }
 
         // The id is also accepted as the value of a flag.
@@ -76,9 +76,9 @@ fn flags_and_typos_are_not_parsed_as_ids() {
 
 #[test]
 fn arguments_after_double_dash_are_unchanged() {
-    let (words, cli) =
+    let (arguments, cli) =
         parse_args(&["lock", "run", "-n1ghtly", "--", "ls", "-la", "--output", "json"]);
-    assert_eq!(words.format, None);
+    assert_eq!(arguments.format, None);
 
     let Parsed::Lock(args) = cli.expect("valid arguments").command else { panic!("expected lock") };
     let crate::data::lock::LockCommand::Run(run) = args.command else { panic!("expected run") };
@@ -95,11 +95,11 @@ fn output_format_is_detected_before_parsing() {
 
 #[test]
 fn flag_overrides_its_environment_variable() {
-    let (words, _) = parse_args(&["token", "list", "--tenant", "acme", "--subject", "a"]);
+    let (arguments, _) = parse_args(&["token", "list", "--tenant", "acme", "--subject", "a"]);
     let mut root = Cli::command();
     root.build();
 
-    let variables: BTreeSet<_> = words.variables(&root).collect();
+    let variables: BTreeSet<_> = arguments.variables(&root).collect();
     for name in ["JETON_ENDPOINTS", "JETON_OUTPUT", "JETON_TIMEOUT", "JETON_TLS_CA"] {
         assert!(variables.contains(name), "{name}");
     }

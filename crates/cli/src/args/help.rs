@@ -72,11 +72,11 @@ pub fn add_advice(error: &mut clap::Error, command: &Command) {
 }
 
 fn render_group(root: &Command, title: &str, names: &str) -> String {
-    let line = |name| {
+    let render_line = |name| {
         let about = root.find_subcommand(name)?.get_about()?;
         Some(format!("  {LITERAL}{name:<16}{LITERAL:#}{about}\n"))
     };
-    let lines: String = names.split(' ').filter_map(line).collect();
+    let lines: String = names.split(' ').filter_map(render_line).collect();
     format!("{STRONG}{title}:{STRONG:#}\n{lines}\n")
 }
 
@@ -105,9 +105,9 @@ fn render_examples<'a>(examples: impl Iterator<Item = &'a str>) -> String {
 /// path of the parent command with a trailing space, or empty at the top level.
 fn with_examples(command: Command, parent: &str) -> Command {
     let path = format!("{parent}{}", command.get_name());
-    let first = |sub: &Command| find_examples(&format!("{path} {}", sub.get_name())).next();
+    let first_example = |sub: &Command| find_examples(&format!("{path} {}", sub.get_name())).next();
     let mut text = if command.has_subcommands() {
-        render_examples(command.get_subcommands().filter_map(first).take(4))
+        render_examples(command.get_subcommands().filter_map(first_example).take(4))
     } else {
         render_examples(find_examples(&path))
     };

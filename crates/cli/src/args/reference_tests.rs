@@ -107,21 +107,24 @@ fn render_section(root: &Command, command: &Command, depth: usize) -> String {
 }
 
 fn render_index(root: &Command) -> String {
-    let row = |command: &Command| {
+    let render_row = |command: &Command| {
         let about = command.get_about().map(escape_markdown).unwrap_or_default();
         format!("| [`{0}`]({0}.md) | {about} |\n", command.get_name())
     };
-    let group = |(title, names): &(&str, &str)| {
-        let rows: String =
-            names.split(' ').filter_map(|name| root.find_subcommand(name)).map(row).collect();
+    let render_group = |(title, names): &(&str, &str)| {
+        let rows: String = names
+            .split(' ')
+            .filter_map(|name| root.find_subcommand(name))
+            .map(render_row)
+            .collect();
         format!("## {title}\n\n| command | what it does |\n|---|---|\n{rows}\n")
     };
-    let commands: String = help::GROUPS.iter().map(group).collect();
+    let commands: String = help::GROUPS.iter().map(render_group).collect();
 
     let global_flags: String = root.get_arguments().map(render_argument).collect();
-    let connected = root.find_subcommand("revoke").expect("a command that calls a cluster");
-    let connection = connected.get_arguments().filter(|arg| is_connection_flag(arg));
-    let connection: String = connection.map(render_argument).collect();
+    let cluster_command = root.find_subcommand("revoke").expect("a command that calls a cluster");
+    let connection_flags = cluster_command.get_arguments().filter(|arg| is_connection_flag(arg));
+    let connection_flags: String = connection_flags.map(render_argument).collect();
 
     format!(
         "# Command line\n\n\
@@ -130,7 +133,7 @@ fn render_index(root: &Command) -> String {
          all commands have in common.\n\n{commands}\
          ## Flags of all commands\n\n{global_flags}\n\
          ## Connect to a cluster\n\nEvery command that calls a cluster takes these flags.\n\n\
-         {connection}\n\
+         {connection_flags}\n\
          ## Examples and exit codes\n{}",
         render_notes(root)
     )
@@ -153,8 +156,8 @@ fn cli_reference_matches_help() {
     }
 
     for (name, text) in &pages {
-        let written = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
-        assert!(written == *text, "{name} is out of date: run this test with JETON_GOLDEN=write");
+        let on_disk = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
+        assert!(on_disk == *text, "{name} is out of date: run this test with JETON_GOLDEN=write");
     }
     let files = std::fs::read_dir(&folder).unwrap().count();
     assert_eq!(files, pages.len(), "remove the page of the command that is gone");

@@ -98,7 +98,7 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
 fn printout(access: Access, position: Position) -> Printout {
     let printout = match access {
         Access::Denied(denied) => {
-            let basis = basis_name(denied.basis);
+            let basis = basis(denied.basis);
             let cause = cause(denied.cause);
             let revoked_position = denied.position;
             Printout::result("DENIED")
@@ -139,8 +139,8 @@ fn explain_denial(basis: Basis) -> &'static str {
 
 /// Returns the API's name for the basis of a denial, such as `JTI` for an individually revoked
 /// token.
-fn basis_name(basis_name: Basis) -> &'static str {
-    match basis_name {
+fn basis(basis: Basis) -> &'static str {
+    match basis {
         Basis::Jti => "JTI",
         Basis::Suspension => "SUSPENSION",
         Basis::Session => "SESSION",

@@ -159,11 +159,11 @@ impl CreateArgs {
     /// Builds the request to consume the authorization code, if `--code` is given.
     fn consumption(&self) -> anyhow::Result<Option<Consumption>> {
         let Some(code) = &self.code else { return Ok(None) };
-        let mut code = Consumption::new(&self.code_kind, code.digest()?);
+        let mut consumption = Consumption::new(&self.code_kind, code.digest()?);
         for (name, value) in &self.code_if {
-            code = code.precondition(name, value);
+            consumption = consumption.precondition(name, value);
         }
-        Ok(Some(if self.revoke_on_replay { code.revoke_on_replay() } else { code }))
+        Ok(Some(if self.revoke_on_replay { consumption.revoke_on_replay() } else { consumption }))
     }
 
     fn cap(&self) -> Option<FamilyCap> {
@@ -181,15 +181,17 @@ impl CreateArgs {
 
 /// Runs a `jeton family` subcommand and prints its result.
 pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::Result<Exit> {
-    let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
+    let connect_tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     let timeout = args.connection.timeout;
 
     format.print(&match &args.command {
-        FamilyCommand::List(filter) => list::list(filter, tenant, timeout).await?,
-        FamilyCommand::Count(filter) => list::count(filter, tenant, timeout).await?,
+        FamilyCommand::List(filter) => list::list(filter, connect_tenant, timeout).await?,
+        FamilyCommand::Count(filter) => list::count(filter, connect_tenant, timeout).await?,
         FamilyCommand::Show { family } => {
-            let read =
-                tenant().await?.get_family(*family, Consistency::Linearizable, timeout).await?;
+            let read = connect_tenant()
+                .await?
+                .get_family(*family, Consistency::Linearizable, timeout)
+                .await?;
             printout(read.value)
         }
     })?;
@@ -200,7 +202,7 @@ pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::R
 pub fn printout(view: FamilyView) -> Printout {
     let grace = duration::format(view.grace.0);
     let until_used = if view.grace_until_used { ", and until the successor is used" } else { "" };
-    let ends = view.dead.is_none().then(|| time::format(view.idle_expires_at.0));
+    let idle_expiry = view.dead.is_none().then(|| time::format(view.idle_expires_at.0));
     let end_reason = view.dead.as_ref().map(describe_end);
 
     Printout::default()
@@ -224,7 +226,7 @@ pub fn printout(view: FamilyView) -> Printout {
         .time("rotated_at_unix_ms", "newest token issued", view.rotated_at.0)
         .json("expires_at_unix_ms", view.expires_at.0)
         .json("idle_expires_at_unix_ms", view.idle_expires_at.0)
-        .row("ends if unused", or_dash(ends))
+        .row("ends if unused", or_dash(idle_expiry))
         .json("grace_ms", view.grace.0)
         .row("grace", format!("{grace}{until_used}"))
         .json("grace_until_used", view.grace_until_used)

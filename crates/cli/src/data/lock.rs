@@ -106,14 +106,14 @@ pub struct RunArgs {
 /// the lease to renew or release is already lost.
 pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
-    let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
+    let connect_tenant = async || connect::tenant(&args.connection, &args.tenant).await;
 
     match &args.command {
         LockCommand::List => {
             format.print(&list::list(&args.connection, &args.tenant).await?).map(|()| Exit::Ok)
         }
         LockCommand::Acquire(options) => {
-            let tenant = tenant().await?;
+            let tenant = connect_tenant().await?;
             match acquire(&tenant, options, timeout).await? {
                 Acquisition::Granted(lease) => {
                     let LeaseName { lock, holder, fence } = lease.into_name();
@@ -131,18 +131,18 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
                 }
             }
         }
-        LockCommand::Renew(name) => {
-            let name = name.lease_name()?;
+        LockCommand::Renew(lease_args) => {
+            let name = lease_args.lease_name()?;
             // The call returns the leases that could not be renewed.
-            if tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
+            if connect_tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
                 format.print(&Printout::result("RENEWED")).map(|()| Exit::Ok)
             } else {
                 print_refusal(Refusal::Lost, format)
             }
         }
-        LockCommand::Release(name) => {
-            let name = name.lease_name()?;
-            if tenant().await?.release_lease(name, timeout).await? {
+        LockCommand::Release(lease_args) => {
+            let name = lease_args.lease_name()?;
+            if connect_tenant().await?.release_lease(name, timeout).await? {
                 format.print(&Printout::result("RELEASED")).map(|()| Exit::Ok)
             } else {
                 print_refusal(Refusal::Lost, format)
@@ -150,12 +150,12 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
         }
         LockCommand::Show { lock } => {
             let consistency = Consistency::Linearizable;
-            let response = tenant().await?.get_lock(lock, consistency, timeout).await?;
+            let response = connect_tenant().await?.get_lock(lock, consistency, timeout).await?;
             format.print(&status_printout(response.value))?;
             Ok(Exit::Ok)
         }
         LockCommand::Run(run) => {
-            let tenant = tenant().await?;
+            let tenant = connect_tenant().await?;
             match acquire(&tenant, &run.ask, timeout).await? {
                 Acquisition::Granted(lease) => run_with_lease(run, lease, timeout, format).await,
                 Acquisition::Held { holder, remaining } => {

@@ -319,15 +319,15 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
         RecordCommand::Find(find) => {
             let FindArgs { kind, index, page_size, page } = find;
             let index = index.digest()?;
-            let found =
+            let response =
                 tenant.find_records(&kind, index, page.as_deref(), page_size, timeout).await?;
-            format.print(&report::page(found.value))?;
+            format.print(&report::page(response.value))?;
         }
         RecordCommand::LookUp(LookUpArgs { one, index, guesser }) => {
             let key = one.key.digest()?;
             let name = if index { RecordName::Index(key) } else { RecordName::Key(key) };
-            let found = tenant.look_up_record(&one.kind, name, guesser, timeout).await?;
-            format.print(&report::format_record(found))?;
+            let record = tenant.look_up_record(&one.kind, name, guesser, timeout).await?;
+            format.print(&report::format_record(record))?;
         }
         RecordCommand::Delete(delete) => {
             format.print(&run_delete(&tenant, delete, timeout).await?)?;
@@ -335,15 +335,15 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
         RecordCommand::Consume(consume) => {
             return run_consume(&tenant, consume, timeout, format).await;
         }
-        RecordCommand::SeenOnce(seen) => {
-            let SeenOnceArgs { kind, issuer, id, expires_at, issued_at } = seen;
+        RecordCommand::SeenOnce(seen_args) => {
+            let SeenOnceArgs { kind, issuer, id, expires_at, issued_at } = seen_args;
             // Without `--issued-at`, the proof (such as a DPoP proof) could be arbitrarily old, so
             // assume the Unix epoch.
             let issued_at = issued_at.unwrap_or_default();
-            let seen =
+            let outcome =
                 tenant.seen_once_issued(&kind, &issuer, id, issued_at, expires_at, timeout).await?;
 
-            let (result, exit) = match seen {
+            let (result, exit) = match outcome {
                 Seen::Fresh => ("FRESH", Exit::Ok),
                 Seen::Replay => ("REPLAY", Exit::Refused),
                 Seen::Expired => ("EXPIRED", Exit::Refused),

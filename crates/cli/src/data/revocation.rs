@@ -56,7 +56,7 @@ async fn show(
     match client.tenant(name)?.revocation(position, Consistency::Linearizable, timeout).await {
         Err(error @ Error::Refused(Refusal::NotFound)) => {
             let message = match list::find(&client.admin(), name, position, timeout).await {
-                Ok(Some(found)) => return Ok(found),
+                Ok(Some(event)) => return Ok(event),
                 Ok(None) => NOT_FOUND_MESSAGE.to_owned(),
                 Err(list_error) => format!(
                     "no revocation by criteria is at this position, and the others can't be \
@@ -65,7 +65,7 @@ async fn show(
             };
             Err(anyhow::Error::new(error).context(ReplacementMessage(message.into())))
         }
-        found => Ok(printout(found?.value)),
+        result => Ok(printout(result?.value)),
     }
 }
 

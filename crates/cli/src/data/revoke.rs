@@ -158,11 +158,11 @@ impl RevokeCriteria {
             .iter()
             .filter_map(|(phrase, value)| Some(format!("{phrase} {}", value.as_ref()?)));
         let attributes = self.attribute.iter().map(|(name, value)| format!("with {name}={value}"));
-        let all = (!self.is_narrow()).then(|| "for all users".to_owned());
+        let all_users_clause = (!self.is_narrow()).then(|| "for all users".to_owned());
 
         format!(
             "everything {}",
-            clauses.chain(attributes).chain(all).collect::<Vec<_>>().join(", ")
+            clauses.chain(attributes).chain(all_users_clause).collect::<Vec<_>>().join(", ")
         )
     }
 }
@@ -209,30 +209,31 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
         let expires_at = args.expires_at.map(|at| at.max(EXPIRY_MIN));
         outcome_parts(tenant.revoke_access_token(jti, client, expires_at, timeout).await?)
     } else if args.dry_run {
-        let found = tenant.count_all_matching(&build_cut(&args), timeout).await?;
+        let counts = tenant.count_all_matching(&build_revocation(&args), timeout).await?;
         let warnings = exceptions::collect_warnings(&tenant, &args).await;
         let printout = Printout::result("DRY_RUN")
             .at_terminal("result", "DRY RUN")
-            .and(matches_printout(found))
+            .and(matches_printout(counts))
             .and(scope_printout(&args))
             .notes(warnings);
         let note = "Nothing was revoked. Active and suspended logins count, but not ended ones.";
         format.print(&printout.note(note))?;
         return Ok(Exit::Ok);
     } else {
-        let (revoked, found) = tenant.revoke_and_count_all(build_cut(&args), timeout).await?;
+        let (revoked, counts) =
+            tenant.revoke_and_count_all(build_revocation(&args), timeout).await?;
         let RevokedMatching { revocation, predicate, kept: except, .. } = revoked;
         let printout = Printout::result("REVOKED")
             .field("position", revocation.to_string())
             // True if the revocation is a predicate, whose matching rows a background sweep marks
             // later.
             .json("predicate", predicate)
-            .and(found.map(matches_printout).unwrap_or_default())
+            .and(counts.map(matches_printout).unwrap_or_default())
             .and(scope_printout(&args))
             .and(exceptions_printout(&except))
             .rows(unapplied_exceptions(&args, &except).map(|id| ("not kept", id)));
 
-        if found.as_ref().is_some_and(matches_nothing) {
+        if counts.as_ref().is_some_and(matches_nothing) {
             (printout.at_terminal("result", "NOTHING TO END"), revocation, &*no_match_note)
         } else {
             (printout, revocation, REVOKED_NOTE)
@@ -252,23 +253,23 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
 /// Formats the revocation's criteria and tenant. The tenant is shown because it may come from a
 /// profile or an environment variable, unnoticed by the user.
 fn scope_printout(args: &RevokeArgs) -> Printout {
-    let addresses = args.what.ip.as_ref().map(
+    let address_note = args.what.ip.as_ref().map(
         |_| "A login's address is that of its last accepted request. Refused requests don't count.",
     );
     Printout::default()
         .at_terminal("criteria", &args.what.describe())
         .at_terminal("tenant", &args.tenant.tenant)
-        .notes(addresses)
+        .notes(address_note)
         .notes(args.what.all_users.then_some(ALL_USERS_NOTE))
         .notes(args.what.tenant_wide.then_some(TENANT_WIDE_WARNING))
 }
 
 /// Builds the revocation request from the arguments.
-pub fn build_cut(args: &RevokeArgs) -> Cut {
+pub fn build_revocation(args: &RevokeArgs) -> Cut {
     let criteria = &args.what;
-    let widest = if criteria.all_users { Cut::of_all_users() } else { Cut::of_whole_tenant() };
+    let base_scope = if criteria.all_users { Cut::of_all_users() } else { Cut::of_whole_tenant() };
     let mut cut = with!(
-        criteria.grant.as_ref().map_or(widest, Cut::of_grant),
+        criteria.grant.as_ref().map_or(base_scope, Cut::of_grant),
         subject = &criteria.subject,
         client = &criteria.client,
         device = &criteria.device,
@@ -345,14 +346,15 @@ pub fn describe_matches(count: &FullMatchCount) -> String {
 }
 
 fn format_counts(count: &FullMatchCount) -> [String; 4] {
-    let (about, least) = if count.exact { ("", "") } else { ("about ", "at least ") };
-    let bound = if count.others_exact { "" } else { "at least " };
+    let (families_prefix, sessions_prefix) =
+        if count.exact { ("", "") } else { ("about ", "at least ") };
+    let others_prefix = if count.others_exact { "" } else { "at least " };
     let examples = if count.records > 0 { " (such as a web session or a code)" } else { "" };
     [
-        format!("{about}{}", format_count(count.families, "login")),
-        format!("{least}{}", format_count(count.sessions, "session")),
-        format!("{bound}{}{examples}", format_count(count.records, "record")),
-        format!("{bound}{}", format_count(count.redis_keys, "Redis key")),
+        format!("{families_prefix}{}", format_count(count.families, "login")),
+        format!("{sessions_prefix}{}", format_count(count.sessions, "session")),
+        format!("{others_prefix}{}{examples}", format_count(count.records, "record")),
+        format!("{others_prefix}{}", format_count(count.redis_keys, "Redis key")),
     ]
 }
 

@@ -149,12 +149,12 @@ pub async fn run(args: TenantScoped<SessionCommand>, format: Format) -> Result<E
     match args.command {
         SessionCommand::Create(args) => {
             let response = tenant.create_session(new_session(&args), timeout).await?;
-            let created = Printout::default()
+            let printout = Printout::default()
                 .field("session", args.session)
                 .field("position", response.position.to_string())
                 .time("expires_at_unix_ms", "ends at", response.expires_at.0)
                 .time("idle_expires_at_unix_ms", "idle until", response.idle_expires_at.0);
-            format.print(&created)?;
+            format.print(&printout)?;
         }
         SessionCommand::Touch(args) => {
             let mut change =
@@ -168,11 +168,11 @@ pub async fn run(args: TenantScoped<SessionCommand>, format: Format) -> Result<E
             change = with!(change, client = client, proof = args.proof.proof());
 
             let response = tenant.touch_session(&args.session, change, timeout).await?;
-            let touched = Printout::default()
+            let printout = Printout::default()
                 .field("version", response.version)
                 .field("position", response.position.to_string())
                 .time("idle_expires_at_unix_ms", "idle until", response.idle_expires_at.0);
-            format.print(&touched)?;
+            format.print(&printout)?;
         }
         SessionCommand::End { session, reason } => {
             let response = tenant.end_session(&session, reason.as_deref(), timeout).await?;
@@ -226,18 +226,21 @@ async fn ended_printout(
         Revocation::Already => "The session had ended before.",
         Revocation::Unknown => "Nothing to end: no such session is known.",
     };
-    let notify: Vec<String> = clients.iter().map(ToString::to_string).collect();
+    let clients_to_notify: Vec<String> = clients.iter().map(ToString::to_string).collect();
     Ok(revoke::result_printout(ended.outcome, "ENDED")
         .field("position", ended.position.to_string())
-        .row("notify", or_dash((!notify.is_empty()).then(|| notify.join(", "))))
-        .json("notify", notify)
+        .row(
+            "notify",
+            or_dash((!clients_to_notify.is_empty()).then(|| clients_to_notify.join(", "))),
+        )
+        .json("notify", clients_to_notify)
         .legend(&[("notify", "lists the apps that your authorization server should tell")])
         .note(note))
 }
 
 async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Format) -> Result<()> {
     let mut rows = Vec::new();
-    let mut next = args.page.clone();
+    let mut page_token = args.page.clone();
     loop {
         let remaining = args.limit - u32::try_from(rows.len()).unwrap_or(args.limit);
         let mut query = Sessions::of_subject(&args.subject).page_size(remaining);
@@ -245,11 +248,11 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
             query = query.include_ended();
         }
 
-        let read = tenant.list_sessions(&query, next.as_deref(), timeout).await?;
+        let read = tenant.list_sessions(&query, page_token.as_deref(), timeout).await?;
         rows.extend(read.value.rows.into_iter().map(printout));
-        next = read.value.next;
+        page_token = read.value.next;
 
-        if next.is_none() || rows.len() >= args.limit as usize {
+        if page_token.is_none() || rows.len() >= args.limit as usize {
             let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
             let hint = (rows.is_empty() && !args.ended).then_some(
                 "This list has only active sessions: --ended adds ended and suspended ones.",
@@ -258,7 +261,7 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
                 ("CLIENTS", "counts the apps that were used in it"),
                 ("VERSION", "grows when its data changes"),
             ]);
-            return format.print(&page.next_page(next, read.position));
+            return format.print(&page.next_page(page_token, read.position));
         }
     }
 }

@@ -62,7 +62,7 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
         }
         SubjectCommand::Export { named: SubjectArgs { subject, tenant } } => {
             let mut previous_page = None;
-            let mut rows = 0;
+            let mut row_count = 0;
             loop {
                 let page = admin
                     .export_subject(&tenant, &subject, previous_page.as_ref(), timeout)
@@ -77,21 +77,21 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
                     }
                 }
 
-                rows += page.rows.len();
+                row_count += page.rows.len();
                 if page.is_last() {
                     break;
                 }
                 previous_page = Some(page);
             }
 
-            print_stderr(&format!("{rows} rows are about {subject}"));
+            print_stderr(&format!("{row_count} rows are about {subject}"));
         }
         SubjectCommand::Erase { named: SubjectArgs { subject, tenant } } => {
             let erased = admin.erase_subject(&tenant, &subject, timeout).await?;
             let gone_at = erased.gone_at.0;
             // Round the time until the revocation itself is deleted up to whole hours.
             let hours = gone_at.saturating_sub(time::now().0).div_ceil(3_600_000);
-            let suspension = erased.still_suspended.then(|| {
+            let suspension_note = erased.still_suspended.then(|| {
                 format!(
                     "{subject} stays suspended, and the store keeps the name for that. To lift the \
                      suspension: jeton resume --subject {subject} --tenant {tenant}"
@@ -109,7 +109,7 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
                      before it are refused.",
                     duration::format(hours * 3_600_000)
                 ));
-            format.print(&printout.notes(suspension))?;
+            format.print(&printout.notes(suspension_note))?;
         }
     }
     Ok(Exit::Ok)

@@ -96,7 +96,7 @@ impl SuspensionRoot {
 
     /// Returns revocation criteria that match all logins of the suspended subject, client or
     /// tenant. Panics for `--family`, which such criteria can't express.
-    pub fn to_cut(&self) -> Cut {
+    pub fn to_criteria(&self) -> Cut {
         assert!(self.family.is_none(), "revocation criteria can't select a single family");
         match self {
             Self { subject: Some(subject), .. } => Cut::of_subject(subject),
@@ -107,7 +107,7 @@ impl SuspensionRoot {
 
     /// Formats the target of the suspension and its tenant. The tenant is shown because it may come
     /// from a profile or an environment variable, unnoticed by the user.
-    fn scope(&self, tenant: &TenantFlag) -> Printout {
+    fn scope_printout(&self, tenant: &TenantFlag) -> Printout {
         let (label, name) = match self {
             Self { subject: Some(subject), .. } => ("user", subject.clone()),
             Self { client: Some(client), .. } => ("client", client.clone()),
@@ -134,7 +134,7 @@ impl SuspensionRoot {
 
 /// Runs `jeton suspend`.
 pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> {
-    let scope = args.what.scope(&args.tenant);
+    let scope = args.what.scope_printout(&args.tenant);
     let target = args.what.into_suspendable()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
@@ -144,9 +144,9 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
 
     // Any name can be suspended, so point out a possible typo if the user has no logins.
     if let Suspendable::Subject(subject) = target
-        && let Ok(found) =
+        && let Ok(counts) =
             tenant.count_all_matching(&Cut::of_subject(subject.as_str()), timeout).await
-        && matches_nothing(&found)
+        && matches_nothing(&counts)
     {
         printout = printout
             .note("This user is logged in nowhere. Check the spelling if that surprises you.");
@@ -159,8 +159,8 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
 /// Runs `jeton resume`.
 pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
     let all_users_note = args.what.tenant_wide.then_some(ALL_USERS_NOTE);
-    let logout = args.log_out.then(|| args.what.to_cut());
-    let scope = args.what.scope(&args.tenant);
+    let logout = args.log_out.then(|| args.what.to_criteria());
+    let scope = args.what.scope_printout(&args.tenant);
     let target = args.what.into_suspendable()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
@@ -197,8 +197,8 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
     let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
 
     // Logins without a session may stay active, so report how many are left.
-    let remaining = tenant.count_all_matching(&Cut::of_subject(&args.subject), timeout).await;
-    let remaining = match remaining {
+    let count_result = tenant.count_all_matching(&Cut::of_subject(&args.subject), timeout).await;
+    let remaining_note = match count_result {
         Ok(remaining) if matches_nothing(&remaining) => {
             "The user is now logged in nowhere.".to_owned()
         }
@@ -210,7 +210,7 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
         Err(error) => format!("What the user still has could not be counted: {error}."),
     };
 
-    format.print(&printout("REQUIRED", &Held { already: false, position }).note(remaining))?;
+    format.print(&printout("REQUIRED", &Held { already: false, position }).note(remaining_note))?;
     Ok(Exit::Ok)
 }
 

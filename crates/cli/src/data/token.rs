@@ -94,12 +94,12 @@ pub struct ValidateArgs {
 /// is reported even if no cluster is reachable.
 pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Result<Exit> {
     let timeout = args.connection.timeout;
-    let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
+    let connect_tenant = async || connect::tenant(&args.connection, &args.tenant).await;
 
     let (printout, exit) = match args.command {
         TokenCommand::Create(create) => {
             let request = create.to_new_family()?;
-            let tenant = tenant().await?;
+            let tenant = connect_tenant().await?;
             let printout = if create.opaque {
                 opaque_printout(
                     "CREATED",
@@ -118,18 +118,18 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
             }
 
             match TokenArgument::read(&rotate.presented.token)? {
-                TokenArgument::Native(token) => {
-                    rotation_printout(tenant().await?.rotate(&token, context, timeout).await?)
-                }
+                TokenArgument::Native(token) => rotation_printout(
+                    connect_tenant().await?.rotate(&token, context, timeout).await?,
+                ),
                 TokenArgument::Opaque(token) => {
-                    opaque::rotate(&tenant().await?, &token, context, timeout).await?
+                    opaque::rotate(&connect_tenant().await?, &token, context, timeout).await?
                 }
             }
         }
         TokenCommand::Validate(validate) => {
             let token = TokenArgument::read(&validate.token)?;
             let check = with!(Check::new(), client = &validate.client);
-            let tenant = tenant().await?;
+            let tenant = connect_tenant().await?;
             let validation = match &token {
                 TokenArgument::Native(token) => tenant.validate(token, check, timeout).await?,
                 TokenArgument::Opaque(token) => tenant.validate(token, check, timeout).await?,
@@ -148,11 +148,13 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
         TokenCommand::Import(import) => {
             return tokens::run(&import, &args.connection, &args.tenant.tenant, format).await;
         }
-        TokenCommand::List(list) => (list::list(&list, tenant, timeout).await?, Exit::Ok),
-        TokenCommand::Count(filter) => (list::count(&filter, tenant, timeout).await?, Exit::Ok),
+        TokenCommand::List(list) => (list::list(&list, connect_tenant, timeout).await?, Exit::Ok),
+        TokenCommand::Count(filter) => {
+            (list::count(&filter, connect_tenant, timeout).await?, Exit::Ok)
+        }
         TokenCommand::Revoke(revoke) => {
             let token = TokenArgument::read(&revoke.token)?;
-            let tenant = tenant().await?;
+            let tenant = connect_tenant().await?;
             let client = &revoke.client;
             let revoked = match &token {
                 TokenArgument::Native(token) => tenant.revoke_token(token, client, timeout).await?,

@@ -146,10 +146,10 @@ mod tests {
     fn change_renders_as_one_line_with_string_position() {
         let subject = SubjectId::new("alice").ok();
         let except = jeton_client::Except::default();
-        let cut = Change::Cutoff { subject, client: None, device: None, session: None, except };
+        let cutoff = Change::Cutoff { subject, client: None, device: None, session: None, except };
         let position = Position(1 << 60);
         let at = UnixMs(5);
-        let entry = FeedEntry { position, at, until: UnixMs(9), changes: vec![cut] };
+        let entry = FeedEntry { position, at, until: UnixMs(9), changes: vec![cutoff] };
 
         let line = format_entry(&entry).remove(0);
         let json = serde_json::to_value(&line).unwrap();

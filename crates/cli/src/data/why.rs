@@ -157,9 +157,10 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     };
 
     let subject = if let WhoseLogins::Subject(subject) = &query { Some(&**subject) } else { None };
-    let notes =
+    let suspension_notes =
         suspensions::notes(&client.admin(), tenant.id().as_str(), subject, &logins, timeout).await;
-    let hint = (logins.is_empty() && history.events.is_empty() && notes.is_empty()).then(|| {
+    let is_empty = logins.is_empty() && history.events.is_empty() && suspension_notes.is_empty();
+    let hint = is_empty.then(|| {
         format!(
             "Check the spelling, including capital letters, and the tenant: it is {}. A session's \
              id needs --session. For sessions without refresh tokens, use jeton session list USER \
@@ -174,7 +175,7 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
 
     let report = build_report(logins, &history, &criteria.unwrap_or_default(), history_error);
     let report = report.notes(criteria_error).notes(hint);
-    format.print(&Printout::default().notes(notes).and(report))?;
+    format.print(&Printout::default().notes(suspension_notes).and(report))?;
     Ok(Exit::Ok)
 }
 
@@ -232,39 +233,39 @@ fn build_report(
     }
     logins.sort_by_key(|login| login.created);
 
-    let mut events = BTreeMap::<_, Vec<_>>::new();
+    let mut events_by_family = BTreeMap::<_, Vec<_>>::new();
     for event in &history.events {
-        events.entry(event.family).or_default().push(event);
+        events_by_family.entry(event.family).or_default().push(event);
     }
 
     let mut entries = Vec::new();
     for login in &logins {
-        let events = events.remove(&login.family).unwrap_or_default();
+        let events = events_by_family.remove(&login.family).unwrap_or_default();
         let dead = login.dead.clone().map(|dead| refused(dead).json_only());
-        let facts = Printout::default()
+        let json_fields = Printout::default()
             .json("family", login.family.to_string())
             .json("client", login.client.to_string())
             .json("active", login.dead.is_none())
             .part("dead", dead);
-        entries.push((facts, describe_login(login, &events, criteria), events));
+        entries.push((json_fields, describe_login(login, &events, criteria), events));
     }
 
     // The remaining events belong to logins that are known only from the history.
-    for (family, events) in events {
-        let facts = Printout::default()
+    for (family, events) in events_by_family {
+        let json_fields = Printout::default()
             .json("family", family.to_string())
             .json("client", events[0].client.to_string())
             .json("active", false);
-        entries.push((facts, describe_from_history(&events), events));
+        entries.push((json_fields, describe_from_history(&events), events));
     }
 
     // Warn unless some node has a complete history since the earliest login began.
     let earliest_login = logins.iter().map(|login| login.created_at).min();
     let is_partial =
         earliest_login.is_some_and(|at| !history.members.iter().any(|member| member.knows_all(at)));
-    let partial =
+    let partial_note =
         "No node has the whole history of this, so events may be missing here.".to_owned();
-    let missing = history_error.or(is_partial.then_some(partial));
+    let missing_history_note = history_error.or(is_partial.then_some(partial_note));
     let empty_note = entries.is_empty().then_some("No login was found, active or ended.");
 
     let mut printout = Printout::default();
@@ -283,7 +284,11 @@ fn build_report(
             .json("since_unix_ms", member.since.map(|since| since.0))
             .json("lost", member.lost)
     });
-    printout.notes(empty_note).notes(missing).parts("logins", logins).parts("members", members)
+    printout
+        .notes(empty_note)
+        .notes(missing_history_note)
+        .parts("logins", logins)
+        .parts("members", members)
 }
 
 async fn list_all_families(
@@ -292,14 +297,14 @@ async fn list_all_families(
     timeout: Duration,
 ) -> Result<Vec<FamilyView>> {
     let families = families.include_dead();
-    let mut found = Vec::new();
+    let mut all_families = Vec::new();
     let mut next = None;
     loop {
         let page = tenant.list_families(&families, next.as_deref(), timeout).await?.value;
-        found.extend(page.families);
+        all_families.extend(page.families);
         next = page.next;
         if next.is_none() {
-            return Ok(found);
+            return Ok(all_families);
         }
     }
 }
@@ -341,14 +346,14 @@ fn describe_login(
             format!("{intro} {}{grace}{advice}", refusal::describe_revocation(by, reason))
         }
         Some(Refusal::Expired { .. }) => {
-            let idle = login.idle_expires_at.0;
-            let lifetime_expired = login.expires_at.0 <= idle;
+            let idle_expiry = login.idle_expires_at.0;
+            let lifetime_expired = login.expires_at.0 <= idle_expiry;
             let reason = if lifetime_expired {
                 "its lifetime was over"
             } else {
                 "nothing refreshed it in time"
             };
-            let at = time::format(login.expires_at.0.min(idle));
+            let at = time::format(login.expires_at.0.min(idle_expiry));
             format!("{intro} ended at {at}, because {reason}. {last_refresh}.")
         }
         Some(other) => format!("{intro} is not active: {}.", jeton_wire::refusal::message(other)),
@@ -400,10 +405,15 @@ fn describe_source(event: &LoginEvent) -> String {
 
 /// Describes the address, client and age of a reused token.
 fn describe_reuse(event: &LoginEvent, reuse: &Reuse) -> String {
-    let after = reuse
+    let age_suffix = reuse
         .age
         .map(|age| format!(", {} after it was exchanged", duration::format_rounded(age.0)));
-    format!("{} (client {}{})", describe_source(event), event.client, after.unwrap_or_default())
+    format!(
+        "{} (client {}{})",
+        describe_source(event),
+        event.client,
+        age_suffix.unwrap_or_default()
+    )
 }
 
 /// Returns a description of a revocation's cause, and advice for the operator.
@@ -413,15 +423,15 @@ fn describe_cause(
     revocation: Option<&RevocationProgress>,
 ) -> (String, String) {
     if by.cause == RevocationCause::Reuse {
-        let presented = events.iter().find_map(|event| match &event.kind {
+        let reuse_details = events.iter().find_map(|event| match &event.kind {
             LoginEventKind::Reused(reuse) if event.position == by.position => {
                 Some(describe_reuse(event, reuse))
             }
             _ => None,
         });
-        let presented = presented.unwrap_or_default();
+        let reuse_details = reuse_details.unwrap_or_default();
         let reason = format!(
-            "a spent refresh token was presented again{presented}, so it may have been stolen"
+            "a spent refresh token was presented again{reuse_details}, so it may have been stolen"
         );
         let advice = " If logins from before a theft are still active, end them with jeton revoke. \
                       If the app itself has repeated a refresh, your authorization server should \

@@ -159,11 +159,11 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
         BackupCommand::Create { to, under, keys } => {
             match create(&args.connection, &to, &under, &keys.read()?).await {
                 // The backup itself went to standard output, so print the report to standard error.
-                Ok(created) if to == Path::new(STDIO_PATH) => {
-                    print_stderr(format.text(&created)?.trim_end());
+                Ok(report) if to == Path::new(STDIO_PATH) => {
+                    print_stderr(format.text(&report)?.trim_end());
                     return Ok(Exit::Ok);
                 }
-                Ok(created) => created.note(format!("The backup is in {}.", to.display())),
+                Ok(report) => report.note(format!("The backup is in {}.", to.display())),
                 // Standard output was closed: the backup has failed, but needs no error message.
                 Err(error) if is_broken_pipe(&error) => return Ok(Exit::Failed),
                 Err(error) => return Err(error),
@@ -263,8 +263,8 @@ impl Destination {
         }
 
         match self {
-            Self::File(incoming) => incoming.write(bytes).map(|()| incoming.bytes()),
-            Self::Pipe(outgoing) => outgoing.write(bytes).map(|()| outgoing.bytes()),
+            Self::File(download) => download.write(bytes).map(|()| download.bytes()),
+            Self::Pipe(pipe) => pipe.write(bytes).map(|()| pipe.bytes()),
             Self::PendingPipe(_) => Ok(0),
         }
     }
@@ -305,11 +305,11 @@ async fn create(
     drop(bar);
 
     let verified = match target {
-        Destination::File(incoming) => {
-            progress(&format!("{} bytes have arrived: verifying them", incoming.bytes()));
-            incoming.finish(keys)?
+        Destination::File(download) => {
+            progress(&format!("{} bytes have arrived: verifying them", download.bytes()));
+            download.finish(keys)?
         }
-        Destination::Pipe(outgoing) => outgoing.finish()?,
+        Destination::Pipe(pipe) => pipe.finish()?,
         Destination::PendingPipe(_) => {
             anyhow::bail!("the node sent an empty backup: repeat the command")
         }

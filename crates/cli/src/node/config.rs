@@ -86,23 +86,23 @@ struct Explanation {
 }
 
 fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
-    let explained = match server.layers() {
+    let report = match server.layers() {
         Ok(layers) => layers.explain(),
         Err(error) => ConfigReport::from_error(error),
     };
-    let settings = explained.sources().into_iter().map(setting_printout);
+    let settings = report.sources().into_iter().map(setting_printout);
     let settings = Printout::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
 
-    warnings.extend(explained.warnings());
-    let problems: Vec<_> = explained.faults.into_iter().flat_map(error_messages).collect();
+    warnings.extend(report.warnings());
+    let problems: Vec<_> = report.faults.into_iter().flat_map(error_messages).collect();
     let (result, exit) =
         if problems.is_empty() { ("GOOD", Exit::Ok) } else { ("WRONG", Exit::Configuration) };
 
     // The message of a syntax error has several lines, because it quotes the file. Label the first
     // line, and indent the rest.
     let error_lines = problems.iter().flat_map(|(_, message)| {
-        let margins = std::iter::once("Wrong: ").chain(std::iter::repeat("  "));
-        margins.zip(message.lines()).map(|(margin, line)| format!("{margin}{line}"))
+        let prefixes = std::iter::once("Wrong: ").chain(std::iter::repeat("  "));
+        prefixes.zip(message.lines()).map(|(prefix, line)| format!("{prefix}{line}"))
     });
     let diagnostics = Printout::default()
         .notes(error_lines)

@@ -17,8 +17,8 @@ pub struct DataOwner(Option<(u32, u32)>);
 impl DataOwner {
     /// Reads the owner of an existing directory.
     pub fn from_dir(dir: &Path) -> Self {
-        let found = fs::metadata(dir).ok().filter(|_| geteuid().is_root());
-        Self(found.map(|metadata| (metadata.uid(), metadata.gid())))
+        let dir_metadata = fs::metadata(dir).ok().filter(|_| geteuid().is_root());
+        Self(dir_metadata.map(|metadata| (metadata.uid(), metadata.gid())))
     }
 
     /// Changes the owner of `dir` and its contents recursively.

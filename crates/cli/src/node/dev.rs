@@ -77,7 +77,7 @@ pub struct DevArgs {
 /// Starts a development node or cluster, and runs until it is stopped.
 pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
     // Install the signal handlers before creating anything that needs cleanup.
-    let stop = UnixSignals::termination_except_sighup()?;
+    let stop_signals = UnixSignals::termination_except_sighup()?;
 
     // Reject `--set` for the settings that have a flag of their own.
     for (key, _) in &args.settings {
@@ -113,9 +113,9 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
 
     let setup = DevSetup { args, format, listen, secret, flags };
     if setup.args.nodes == 1 && !setup.args.control {
-        run_node(setup, stop).await
+        run_node(setup, stop_signals).await
     } else {
-        run_cluster(setup, stop).await
+        run_cluster(setup, stop_signals).await
     }
 }
 
@@ -130,7 +130,7 @@ struct DevSetup {
 }
 
 /// Runs each node as a process of its own, so that the user can kill one.
-async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<Exit> {
+async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::Result<Exit> {
     let DevSetup { args, format, listen, secret, flags } = setup;
     if args.data_dir.is_some() {
         return Err(Usage::error(
@@ -188,13 +188,13 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
 
     tokio::select! {
         biased;
-        _ = stop.next() => Ok(Exit::Ok),
+        _ = stop_signals.next() => Ok(Exit::Ok),
         result = serve => result,
     }
 }
 
 /// Runs a single node inside this process.
-async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
+async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<Exit> {
     let DevSetup { args, format, listen, secret, flags } = setup;
     let (data_dir, _temporary) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
@@ -219,7 +219,7 @@ async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
 
     let authorities = tls_setup.as_ref().map(|tls_setup| tls_setup.authorities.clone());
     // While the node starts, wait in the background to create the tenant and print usage hints.
-    let greeting = tokio::spawn(async move {
+    let setup_task = tokio::spawn(async move {
         let authorities = authorities.as_deref();
         if let Err(error) = prepare_tenant(&listen, authorities, args.example_data).await {
             return print_stderr(&format!(
@@ -244,9 +244,9 @@ async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
         info!("nothing to reload: this node has no configuration file");
         None
     };
-    let served = serve(config, stop, &logging, reload).await;
-    greeting.abort();
-    served
+    let result = serve(config, stop_signals, &logging, reload).await;
+    setup_task.abort();
+    result
 }
 
 /// Certificates for one run of the node.

@@ -32,8 +32,8 @@ impl DiskKeys {
 
         // Blocking is safe here: the CLI runs on the main thread, and the runtime's worker threads
         // keep handling I/O.
-        let read = encryption_keys::read(&entries);
-        let keys = block_in_place(|| Handle::current().block_on(read))
+        let read_future = encryption_keys::read(&entries);
+        let keys = block_in_place(|| Handle::current().block_on(read_future))
             .map_err(|error| Usage::error(error.to_string()))?;
 
         if self.encryption_required && keys.current.is_none() {

@@ -136,9 +136,9 @@ fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow
 
     let mut lines = LineWriter::new(args.limit);
     inspection.rows(kind, |key, value| {
-        let wanted = tenant.is_none() || inspect::tenant_of(key) == tenant;
+        let matches_tenant = tenant.is_none() || inspect::owning_tenant(key) == tenant;
         // The scan continues as long as this closure returns true.
-        !wanted || lines.print(&inspect::json(key, value))
+        !matches_tenant || lines.print(&inspect::json(key, value))
     })?;
     lines.finish()
 }
@@ -233,13 +233,13 @@ fn entry_to_json(entry: &EntryInfo) -> String {
 /// Summarizes a data directory. Also returns `Exit::Ok` if the directory is intact, or
 /// `Exit::Refused` if it is damaged.
 fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Printout, Exit)> {
-    let stamp = inspection.stamp();
+    let identity = inspection.stamp();
     let state = inspection.state()?;
-    let RowStats { kinds, all, tenants, digest, damaged } = inspection.count()?;
+    let RowStats { kinds, all, tenants, digest, damaged } = inspection.count_rows()?;
 
     let mut problems = inspection.problems().to_vec();
-    if let Some((rows, first)) = damaged {
-        problems.push(format!("{rows} rows are damaged; the first: {first}"));
+    if let Some((rows, first_error)) = damaged {
+        problems.push(format!("{rows} rows are damaged; the first: {first_error}"));
     }
     if state.as_ref().is_some_and(|state| state.meta.rows != digest) {
         problems.push("the rows don't add up to what the state machine counted".to_owned());
@@ -247,9 +247,9 @@ fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(
     let (result, exit) =
         if problems.is_empty() { ("WHOLE", Exit::Ok) } else { ("DAMAGED", Exit::Refused) };
 
-    let node = stamp.map(|stamp| stamp.node);
+    let node = identity.map(|identity| identity.node);
     // Whether the directory's node has ever taken part in consensus.
-    let has_participated = stamp.is_some_and(|stamp| stamp.incarnation.is_some());
+    let has_participated = identity.is_some_and(|identity| identity.incarnation.is_some());
     let participation_note =
         if has_participated { "" } else { ", which has not taken part in consensus yet" };
 
@@ -262,7 +262,7 @@ fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(
     });
 
     let printout = Printout::result(result)
-        .field("cluster", stamp.map(|stamp| stamp.cluster.to_string()))
+        .field("cluster", identity.map(|identity| identity.cluster.to_string()))
         .json("node_id", node)
         .row("node", format!("{}{participation_note}", or_dash(node)))
         .field("format", inspection.format())
@@ -284,9 +284,9 @@ fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(
 
 fn log_printout(log: LogInfo) -> Printout {
     let LogInfo { segments, first, last, purged, committed, vote } = log;
-    let description = vote.as_ref().map(|vote| {
-        let led = if vote.committed { ", who led" } else { "" };
-        format!("term {} for node {}{led}", vote.term, vote.node)
+    let vote_description = vote.as_ref().map(|vote| {
+        let leader_suffix = if vote.committed { ", who led" } else { "" };
+        format!("term {} for node {}{leader_suffix}", vote.term, vote.node)
     });
     let vote = vote.map(|vote| {
         Printout::default()
@@ -304,7 +304,7 @@ fn log_printout(log: LogInfo) -> Printout {
         .field("committed", committed)
         .row("purged up to", or_dash(purged))
         .part("vote", vote)
-        .row("vote", or_dash(description))
+        .row("vote", or_dash(vote_description))
 }
 
 /// Formats the state machine's metadata and the cluster's members. `replayed` is the number of log

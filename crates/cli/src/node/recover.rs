@@ -88,24 +88,24 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
 
 /// Formats the recovered cluster, with warnings about writes that may be lost.
 fn printout(recovered: &RecoveryReport, args: &RecoverArgs) -> Printout {
-    let cut = args.cut;
+    let revokes_all_logins = args.cut;
     let backup = &recovered.restored.backup;
-    let last = recovered.last_index;
+    let last_index = recovered.last_index;
     let age_ms = backup.header.made_at.since(recovered.clock).0;
     let tenants: Vec<String> = backup.survey.tenants.iter().map(ToString::to_string).collect();
 
     Printout::result("RECOVERED")
         .field("lost_cluster", recovered.cluster.to_string())
         .labelled("of_node", "of its node", recovered.node)
-        .row("its last entry", format!("{last}, {} s ago", age_ms / 1_000))
+        .row("its last entry", format!("{last_index}, {} s ago", age_ms / 1_000))
         .field("new_cluster", recovered.restored.cluster.to_string())
         .json("new_node_id", recovered.restored.node)
-        .json("last_index", last)
+        .json("last_index", last_index)
         .json("last_position", recovered.position.to_string())
         .json("last_entry_unix_ms", recovered.clock.0)
         .json("last_entry_age_ms", age_ms)
         .json("restored_at_position", recovered.restored.position.to_string())
-        .json("cut", cut)
+        .json("cut", revokes_all_logins)
         .row("rows", backup.survey.rows.to_string())
         .field("tenants", tenants)
         .json("rows", backup.survey.rows)
@@ -113,15 +113,15 @@ fn printout(recovered: &RecoveryReport, args: &RecoverArgs) -> Printout {
         .notes(recovered.repaired.iter().map(|repair| format!("Repaired: {repair}")))
         .note(format!(
             "\nLost: all logins, changes and revocations that only the other nodes had \
-             acknowledged after entry {last}."
+             acknowledged after entry {last_index}."
         ))
-        .note(if cut {
+        .note(if revokes_all_logins {
             "All users must log in again, so no login that was revoked is valid."
         } else {
             "What they revoked is valid again: repeat the revocations that your own logs show, \
                  or begin again with --cut."
         })
-        .notes(cut.then(|| refused_proofs_note(DEFAULT_PROOF_LIFETIME)))
+        .notes(revokes_all_logins.then(|| refused_proofs_note(DEFAULT_PROOF_LIFETIME)))
         .and(args.credentials.printout(&backup.survey, recovered.restored.restored_at))
         .note(
             "\nStart this node, then add others with empty directories: jeton cluster add ADDRESS \

@@ -23,9 +23,10 @@ impl CredentialArgs {
     /// Lists the restored credentials that haven't expired at `now`. The heading states whether
     /// they are valid again or were revoked by `--end-credentials`.
     pub fn printout(&self, survey: &Survey, now: UnixMs) -> Printout {
-        let valid = |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
+        let is_unexpired =
+            |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
         let items: Vec<Printout> =
-            survey.credentials.iter().filter(valid).map(credential_printout).collect();
+            survey.credentials.iter().filter(is_unexpired).map(credential_printout).collect();
 
         let heading = if self.end_credentials {
             "\nThese credentials have ended. Hand out new ones, and enable the streams:"

@@ -59,7 +59,7 @@ pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit
         warn!("{warning}");
     }
 
-    let reloader = Arc::new(ConfigReloader { args, logging, running: config.clone() });
+    let reloader = Arc::new(ConfigReloader { args, logging, startup_config: config.clone() });
     let shared_reloader = Arc::clone(&reloader);
     serve(config, UnixSignals::shutdown()?, &reloader.logging, move || shared_reloader.reload())
         .await
@@ -83,7 +83,7 @@ impl ServerArgs {
 struct ConfigReloader {
     args: ServerArgs,
     logging: FilterHandle,
-    running: Config,
+    startup_config: Config,
 }
 
 impl ConfigReloader {
@@ -91,17 +91,17 @@ impl ConfigReloader {
     /// need a restart. Returns `None` and changes nothing if the configuration is invalid.
     fn reload(&self) -> Option<Config> {
         let loaded = self.args.layers().and_then(|layers| layers.load()).map_err(StartError::from);
-        let filtered = loaded.and_then(|config| {
+        let result = loaded.and_then(|config| {
             self.logging.set_filter(&config.log_filter)?;
             Ok(config)
         });
 
-        match filtered {
+        match result {
             Ok(config) => {
                 info!(log_filter = %config.log_filter, "the configuration was reloaded");
                 for key in KEYS.iter().map(|key| key.name) {
                     let is_reloadable = key == "log_filter" || RELOADABLE_SETTINGS.contains(&key);
-                    if !is_reloadable && config.shown(key) != self.running.shown(key) {
+                    if !is_reloadable && config.shown(key) != self.startup_config.shown(key) {
                         warn!("{key} has changed: it takes effect at the next start");
                     }
                 }
@@ -123,11 +123,11 @@ impl ConfigReloader {
 /// cluster to form. On SIGHUP, calls `reload` and applies the configuration that it returns.
 pub async fn serve(
     config: Config,
-    mut stop: UnixSignals,
+    mut stop_signals: UnixSignals,
     logging: &FilterHandle,
     reload: impl Fn() -> Option<Config> + Send + Sync + 'static,
 ) -> anyhow::Result<Exit> {
-    let mut hang_up = UnixSignals::reload()?;
+    let mut reload_signals = UnixSignals::reload()?;
     tokio::spawn(exit_on_stdin_close());
     let manager = Arc::new(ServiceManager::from_env());
 
@@ -136,11 +136,11 @@ pub async fn serve(
     let shared = (Arc::clone(&manager), Arc::clone(&apply_config), Arc::new(reload));
     let reload_loop = async {
         loop {
-            hang_up.next().await;
+            reload_signals.next().await;
             let (manager, apply_config, reload) = shared.clone();
             // Reload on another thread, so that a blocked file read can't stall requests or
             // shutdown.
-            let reloaded = run_detached("reloading", move || {
+            let reload_task = run_detached("reloading", move || {
                 manager.notify_reload(|| {
                     let config = reload();
                     if let Some(apply) = apply_config.get() {
@@ -148,7 +148,7 @@ pub async fn serve(
                     }
                 });
             });
-            if let Err(error) = reloaded.await {
+            if let Err(error) = reload_task.await {
                 error!(%error, "the configuration could not be reloaded: send SIGHUP again");
             }
         }
@@ -157,7 +157,7 @@ pub async fn serve(
     let serving = async {
         let app = tokio::select! {
             biased;
-            _ = stop.next() => return Ok(Exit::Ok),
+            _ = stop_signals.next() => return Ok(Exit::Ok),
             app = App::build(config) => app?,
         };
 
@@ -165,16 +165,16 @@ pub async fn serve(
         let _ = apply_config.set(Box::new(app.reloader()));
 
         let not_ready_reason = app.not_ready_reason();
-        let stopped = async {
+        let shutdown = async {
             tokio::select! {
                 biased;
-                _ = stop.next() => {}
+                _ = stop_signals.next() => {}
                 never = manager.report_readiness(not_ready_reason) => match never {},
             }
             manager.notify_stopping();
             logging.silence_for_shutdown();
         };
-        app.run(stopped).await?;
+        app.run(shutdown).await?;
         anyhow::Ok(Exit::Ok)
     };
 

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_a_flag() {
+    fn every_setting_has_a_flag() {
         for key in KEYS {
             let flag = key.name.replace('_', "-");
             let flags = parse(&format!("server --{flag} x")).unwrap();
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_may_be_repeated_and_short_names_work() {
+    fn list_flags_may_be_repeated_and_aliases_are_accepted() {
         let flags = parse("server --join a:1 --join b:1,c:1 --listen 0.0.0.0:9").unwrap();
         assert_eq!(value(&flags, "join").as_deref(), Some("a:1,b:1,c:1"));
         assert_eq!(value(&flags, "client_listen").as_deref(), Some("0.0.0.0:9"));

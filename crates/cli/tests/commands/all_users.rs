@@ -41,8 +41,9 @@ async fn all_users_logout_keeps_non_login_records() {
     assert_eq!(listed["kinds"][0]["logins"], false, "{listed}");
     run("record --tenant acme put lockout alice --lifetime 1h", endpoints).await;
     run("record --tenant acme put oidc:Client shop", endpoints).await;
-    let save = "record --tenant acme put web/session cookie --lifetime 1h --index browser";
-    run(save, endpoints).await;
+    let put_web_session =
+        "record --tenant acme put web/session cookie --lifetime 1h --index browser";
+    run(put_web_session, endpoints).await;
     let login = run(LOGIN_COMMAND, endpoints).await;
 
     // Only the family and the web session count as logins.
@@ -55,7 +56,7 @@ async fn all_users_logout_keeps_non_login_records() {
     );
 
     // A suspension hides records, except from the reads that explicitly include suspended records.
-    run(save, endpoints).await;
+    run(put_web_session, endpoints).await;
     run("suspend --tenant acme --tenant-wide", endpoints).await;
     let tenant = cluster.client(0).unwrap().tenant("acme").unwrap();
     let kind = "web/session";

@@ -62,12 +62,18 @@ async fn tampering_is_detected_after_node_is_killed() {
     }
 
     // The second node has logged the calls. Search and verify its log through the other nodes.
-    let others = [endpoints[0].clone(), endpoints[2].clone()].join(",");
-    let found = jeton("audit search --action CreateTenant --tenant two", &others).await;
-    let text = String::from_utf8(found.stdout.clone()).expect("UTF-8");
-    assert_eq!((text.lines().count(), code(&found)), (1, 0), "{text}{}", stderr_text(&found));
+    let other_endpoints = [endpoints[0].clone(), endpoints[2].clone()].join(",");
+    let search_output =
+        jeton("audit search --action CreateTenant --tenant two", &other_endpoints).await;
+    let text = String::from_utf8(search_output.stdout.clone()).expect("UTF-8");
+    assert_eq!(
+        (text.lines().count(), code(&search_output)),
+        (1, 0),
+        "{text}{}",
+        stderr_text(&search_output)
+    );
     assert!(text.contains("success") && text.contains("127.0.0.1"), "{text}");
-    let (report, _) = json("audit verify", &others).await;
+    let (report, _) = json("audit verify", &other_endpoints).await;
     assert_eq!(report["result"], "INTACT", "unmodified logs must be intact: {report}");
 
     // Wait until the node has reported its last line to the cluster, which takes about a second.
@@ -75,7 +81,8 @@ async fn tampering_is_detected_after_node_is_killed() {
     let all_reported = async {
         loop {
             let lines = std::fs::read_to_string(&file).expect("a log").lines().count();
-            let (report, _) = json(&format!("audit verify {}", file.display()), &others).await;
+            let (report, _) =
+                json(&format!("audit verify {}", file.display()), &other_endpoints).await;
             if report["logs"][0]["known_lines"] == lines {
                 break;
             }
@@ -88,32 +95,38 @@ async fn tampering_is_detected_after_node_is_killed() {
     let log = std::fs::read_to_string(cluster.audit_log(1)).expect("a log");
     cluster.kill(1).await.expect("killed");
     let lines: Vec<&str> = log.lines().collect();
-    let last = lines.len() as u64;
-    assert!(last >= 5, "{log}");
+    let last_line = lines.len() as u64;
+    assert!(last_line >= 5, "{log}");
 
     // Each kind of tampering with the copy must be identified.
     let dir = cluster.dir().to_owned();
     let single_fault = |name: &str, line: u64| vec![(name.to_owned(), Some(line), Some(line))];
-    assert_eq!(verify_tampered(&lines, &others, &dir, |_| ()).await, []);
+    assert_eq!(verify_tampered(&lines, &other_endpoints, &dir, |_| ()).await, []);
 
-    let renamed = |lines: &mut Vec<String>| lines[2] = lines[2].replace("Create", "Get");
-    assert_eq!(verify_tampered(&lines, &others, &dir, renamed).await, single_fault("CHANGED", 3));
+    let change_line = |lines: &mut Vec<String>| lines[2] = lines[2].replace("Create", "Get");
+    assert_eq!(
+        verify_tampered(&lines, &other_endpoints, &dir, change_line).await,
+        single_fault("CHANGED", 3)
+    );
 
-    let removed = |lines: &mut Vec<String>| drop(lines.remove(2));
-    assert_eq!(verify_tampered(&lines, &others, &dir, removed).await, single_fault("MISSING", 3));
+    let remove_line = |lines: &mut Vec<String>| drop(lines.remove(2));
+    assert_eq!(
+        verify_tampered(&lines, &other_endpoints, &dir, remove_line).await,
+        single_fault("MISSING", 3)
+    );
 
-    let forged = |lines: &mut Vec<String>| lines.insert(2, lines[2].replace("Create", "Get"));
-    let inserted = verify_tampered(&lines, &others, &dir, forged).await;
+    let insert_line = |lines: &mut Vec<String>| lines.insert(2, lines[2].replace("Create", "Get"));
+    let inserted = verify_tampered(&lines, &other_endpoints, &dir, insert_line).await;
     assert_eq!(inserted, [("INSERTED".to_owned(), None, None)]);
 
-    let truncated = |lines: &mut Vec<String>| drop(lines.pop());
+    let drop_last_line = |lines: &mut Vec<String>| drop(lines.pop());
     assert_eq!(
-        verify_tampered(&lines, &others, &dir, truncated).await,
-        single_fault("CUT_OFF", last)
+        verify_tampered(&lines, &other_endpoints, &dir, drop_last_line).await,
+        single_fault("CUT_OFF", last_line)
     );
 
     // Simulate a replacement node that finds the killed node's log in its directory.
-    let found = cluster.audit_log(0).with_extension("jsonl.000001");
-    std::fs::write(found, &log).expect("written");
-    assert_eq!(faults(&json("audit verify", &others).await.0), []);
+    let inherited_log = cluster.audit_log(0).with_extension("jsonl.000001");
+    std::fs::write(inherited_log, &log).expect("written");
+    assert_eq!(faults(&json("audit verify", &other_endpoints).await.0), []);
 }

@@ -77,7 +77,7 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     assert_eq!(counts(&run(&restore).await), [1, 0, 2, 1]);
     assert_eq!(counts(&run(&restore).await), [0, 0, 3, 1], "a second run restores nothing");
 
-    let value = async |tenant: &str, record: &str| {
+    let read_value = async |tenant: &str, record: &str| {
         let found =
             jeton(&format!("record --tenant {tenant} get {record} -o json"), &endpoints).await;
         if code(&found) == 1 {
@@ -90,8 +90,8 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
         }
         parse_json_output(&found)["value"].as_str().map(str::to_owned)
     };
-    assert_eq!(value("acme", "client web").await.as_deref(), Some("first"));
-    assert_eq!(value("acme", "client app").await.as_deref(), Some("second"));
+    assert_eq!(read_value("acme", "client web").await.as_deref(), Some("first"));
+    assert_eq!(read_value("acme", "client app").await.as_deref(), Some("second"));
     let found = run("record --tenant acme find client alpha").await;
     assert_eq!(found["records"].as_array().map(Vec::len), Some(1), "{found}");
 
@@ -99,7 +99,7 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     for (tenant, record) in
         [("acme", "invitation b"), ("acme", "login cookie"), ("other", "client web")]
     {
-        assert_eq!(value(tenant, record).await, None, "{tenant}: {record}");
+        assert_eq!(read_value(tenant, record).await, None, "{tenant}: {record}");
     }
 
     // The consumed record stays consumed, and the revoked token stays revoked.
@@ -112,14 +112,18 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     // `--replace` restores the value, but keeps the subject that the record has gained since.
     run("record --tenant acme put client app --value third --subject carol --lifetime 1d").await;
     assert_eq!(counts(&run(&format!("{restore} --replace")).await), [0, 3, 0, 1]);
-    assert_eq!(value("acme", "client app").await.as_deref(), Some("first"));
+    assert_eq!(read_value("acme", "client app").await.as_deref(), Some("first"));
     run("revoke --tenant acme --subject carol").await;
-    assert_eq!(value("acme", "client app").await, None, "the record is revoked with its subject");
+    assert_eq!(
+        read_value("acme", "client app").await,
+        None,
+        "the record is revoked with its subject"
+    );
 
     // After a tenant-wide revocation, no record from the backup is restored.
     run("revoke --tenant acme --tenant-wide").await;
     assert_eq!(counts(&run(&restore).await), [0, 0, 0, 4]);
-    assert_eq!(value("acme", "client web").await, None);
+    assert_eq!(read_value("acme", "client web").await, None);
 
     let unknown =
         jeton(&format!("backup restore-tenant {backup} nobody {passphrase_flag}"), &endpoints)

@@ -16,14 +16,14 @@ async fn three_nodes_bootstrap_and_transfer_leadership() {
     assert!(members.iter().all(|member| member["role"] != "learner"), "{status}");
 
     // Request the transfer at a follower.
-    let before = cluster.leader(TEST_TIMEOUT).await.unwrap();
-    let leader = cluster.status(before).await.unwrap().node_id;
-    let other =
-        members.iter().filter_map(|member| member["node_id"].as_u64()).find(|id| *id != leader);
-    let args = format!("cluster transfer-leader {} --timeout 30s", other.unwrap());
-    let follower = &cluster.endpoints()[(before + 1) % 3];
-    let (moved, exit) = json(&args, follower).await;
-    assert_eq!((moved["leader_id"].as_u64(), exit), (other, 0), "{args}");
+    let leader_index = cluster.leader(TEST_TIMEOUT).await.unwrap();
+    let leader_id = cluster.status(leader_index).await.unwrap().node_id;
+    let new_leader_id =
+        members.iter().filter_map(|member| member["node_id"].as_u64()).find(|id| *id != leader_id);
+    let args = format!("cluster transfer-leader {} --timeout 30s", new_leader_id.unwrap());
+    let follower = &cluster.endpoints()[(leader_index + 1) % 3];
+    let (transfer, exit) = json(&args, follower).await;
+    assert_eq!((transfer["leader_id"].as_u64(), exit), (new_leader_id, 0), "{args}");
 
     let table = jeton("cluster status", &endpoints).await;
     let text = String::from_utf8(table.stdout.clone()).unwrap();

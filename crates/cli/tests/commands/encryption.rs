@@ -94,11 +94,11 @@ fn configure(home: &Path, keys: &[&str]) {
 }
 
 fn find_leaks(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut leaks = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            found.extend(find_leaks(&path));
+            leaks.extend(find_leaks(&path));
             continue;
         }
 
@@ -108,10 +108,10 @@ fn find_leaks(dir: &Path) -> Vec<PathBuf> {
         std::io::Read::read_to_end(&mut file, &mut content).unwrap();
         let contains = |text: &&str| memchr::memmem::find(&content, text.as_bytes()).is_some();
         if CANARIES.iter().any(contains) {
-            found.push(path);
+            leaks.push(path);
         }
     }
-    found
+    leaks
 }
 
 async fn write_canaries(endpoints: &str) {
@@ -171,10 +171,13 @@ async fn offline_commands_require_encryption_keys() {
     let backup = format!("{home}/backup");
     let created = jeton(&format!("backup create --to {backup}"), &nodes.endpoints).await;
     assert_eq!(code(&created), 0, "{}", stderr_text(&created));
-    let plain = format!("{home}/plain");
+    let passphrase_backup = format!("{home}/plain");
     let passphrase_flag = format!("--passphrase-file {home}/second");
-    let created =
-        jeton(&format!("backup create --to {plain} {passphrase_flag}"), &nodes.endpoints).await;
+    let created = jeton(
+        &format!("backup create --to {passphrase_backup} {passphrase_flag}"),
+        &nodes.endpoints,
+    )
+    .await;
     assert_eq!(code(&created), 0, "backup with a passphrase: {}", stderr_text(&created));
 
     // The encrypted audit log can be searched through its node, but not by reading the file.
@@ -189,8 +192,8 @@ async fn offline_commands_require_encryption_keys() {
     let text = std::fs::OpenOptions::new().read(true).open(&audit_log).map(std::io::read_to_string);
     let text = text.unwrap().unwrap();
     assert!(text.lines().count() > 1 && !text.contains("acme"), "{text}");
-    let file = jeton(&format!("audit search {}", audit_log.display()), "").await;
-    assert_eq!(code(&file), 2, "{}", stderr_text(&file));
+    let file_search = jeton(&format!("audit search {}", audit_log.display()), "").await;
+    assert_eq!(code(&file_search), 2, "{}", stderr_text(&file_search));
 
     nodes.cluster.kill(0).await.unwrap();
     assert!(find_leaks(nodes.home.path()).is_empty(), "{:?}", find_leaks(nodes.home.path()));
@@ -204,15 +207,19 @@ async fn offline_commands_require_encryption_keys() {
         format!("backup verify {backup}"),
         format!("backup restore {backup} {target_flags}"),
     ] {
-        let without = jeton(&args, "").await;
-        assert_eq!(code(&without), 2, "{args}: {}", stderr_text(&without));
-        assert!(stderr_text(&without).contains("encryption"), "{args}: {}", stderr_text(&without));
+        let without_keys = jeton(&args, "").await;
+        assert_eq!(code(&without_keys), 2, "{args}: {}", stderr_text(&without_keys));
+        assert!(
+            stderr_text(&without_keys).contains("encryption"),
+            "{args}: {}",
+            stderr_text(&without_keys)
+        );
         let (report, exit) = json(&format!("{args} {keys}"), "").await;
         assert_eq!(exit, 0, "{args}: {report}");
         if args.contains(&target_flags) {
             assert!(find_leaks(nodes.home.path()).is_empty(), "{args}");
-            let (found, _) = json(&format!("inspect {home}/made {keys}"), "").await;
-            assert_eq!((&found["result"], &found["format"]), (&"WHOLE".into(), &3.into()));
+            let (summary, _) = json(&format!("inspect {home}/made {keys}"), "").await;
+            assert_eq!((&summary["result"], &summary["format"]), (&"WHOLE".into(), &3.into()));
             std::fs::remove_dir_all(format!("{home}/made")).unwrap();
         }
     }

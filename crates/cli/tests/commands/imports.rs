@@ -31,21 +31,25 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
         .map(|line| line.to_string())
         .collect();
     let dir = tempfile::tempdir().unwrap();
-    let good = file(dir.path(), "tokens.jsonl", lines.join("\n").as_bytes());
+    let valid_file = file(dir.path(), "tokens.jsonl", lines.join("\n").as_bytes());
     let import = |path: &str, flags: &str| format!("token import --tenant acme {path} {flags}");
 
-    let (dry, exit) = json(&import(&good, "--dry-run"), &endpoints).await;
-    assert_eq!((exit, dry["would_import"].as_u64()), (0, Some(TOKEN_COUNT.into())), "{dry}");
+    let (dry_run, exit) = json(&import(&valid_file, "--dry-run"), &endpoints).await;
+    assert_eq!(
+        (exit, dry_run["would_import"].as_u64()),
+        (0, Some(TOKEN_COUNT.into())),
+        "{dry_run}"
+    );
 
     // With `--all-or-nothing`, one suspended user stops the whole import.
     json("suspend --tenant acme --subject user9", &endpoints).await;
-    let (stopped, exit) = json(&import(&good, "--all-or-nothing"), &endpoints).await;
+    let (stopped, exit) = json(&import(&valid_file, "--all-or-nothing"), &endpoints).await;
     assert_eq!((exit, &stopped["result"]), (1, &json!("STOPPED")), "{stopped}");
     json("resume --tenant acme --subject user9", &endpoints).await;
     let (count, _) = json("token count --tenant acme --client web", &endpoints).await;
     assert_eq!(count["families"], 0, "neither run imports anything");
 
-    let (first, exit) = json(&import(&good, ""), &endpoints).await;
+    let (first, exit) = json(&import(&valid_file, ""), &endpoints).await;
     assert_eq!((exit, counts(&first)), (0, (TOKEN_COUNT.into(), 0, 0, 0)), "{first}");
     let rotate = "token rotate --tenant acme --client web - -o json";
     let rotated = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token(7)).await);
@@ -54,7 +58,7 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
     // Revoked families stay revoked, even if they are imported again.
     json("revoke --tenant acme --subject user8", &endpoints).await;
     for again in ["", "--again"] {
-        let (second, exit) = json(&import(&good, again), &endpoints).await;
+        let (second, exit) = json(&import(&valid_file, again), &endpoints).await;
         assert_eq!((exit, counts(&second)), (0, (0, TOKEN_COUNT.into(), 0, 0)), "{second}");
     }
     let revoked = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token(8)).await);
@@ -168,7 +172,7 @@ async fn reimport_applies_new_revocations_and_revives_no_token() {
 }
 
 #[tokio::test]
-async fn with_an_idle_lifetime_a_successor_outlasts_the_imported_expiry() {
+async fn import_with_idle_flag_lets_rotation_extend_expiry() {
     const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");

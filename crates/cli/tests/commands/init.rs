@@ -79,14 +79,14 @@ async fn init_on_one_node_forms_three_node_cluster() {
     }
 
     // Start a fourth node, which waits because it is not a member.
-    let idle = cluster.grow().unwrap();
-    let idle = cluster.endpoints().remove(idle);
-    wait_for_state(&idle, "WAITING").await;
+    let waiting_index = cluster.grow().unwrap();
+    let waiting_endpoint = cluster.endpoints().remove(waiting_index);
+    wait_for_state(&waiting_endpoint, "WAITING").await;
 
     // A cluster already exists, so the advice must be to add the node, not to initialize it.
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let (checked, _) = json("cluster check", &idle).await;
+        let (checked, _) = json("cluster check", &waiting_endpoint).await;
         let summary = checked["summary"].as_str().unwrap();
         if summary.contains("jeton cluster add") && !summary.contains("jeton cluster init") {
             break;
@@ -96,7 +96,9 @@ async fn init_on_one_node_forms_three_node_cluster() {
 
     // A client prefers the ready node to the waiting node, whichever it tries first.
     for _ in 0..4 {
-        let listed = jeton("tenant list --timeout 10s", &format!("{idle},{}", endpoints[0])).await;
+        let listed =
+            jeton("tenant list --timeout 10s", &format!("{waiting_endpoint},{}", endpoints[0]))
+                .await;
         assert_eq!(code(&listed), 0, "{}", stderr_text(&listed));
     }
 
@@ -151,19 +153,19 @@ async fn concurrent_inits_form_at_most_one_cluster() {
     let members: Vec<_> = (0..3).map(|node| cluster.peer_address(node)).collect();
     let args = format!("cluster init --timeout 5s --members {}", members.join(","));
     let (first, second) = tokio::join!(jeton(&args, &endpoints[0]), jeton(&args, &endpoints[2]));
-    let created = [&first, &second].map(|output| code(output) == 0);
+    let succeeded = [&first, &second].map(|output| code(output) == 0);
 
-    let mut formed = BTreeSet::new();
+    let mut cluster_ids = BTreeSet::new();
     for endpoint in &endpoints {
         let (status, exit) = json("cluster status", endpoint).await;
         assert_eq!(exit, 0, "the node must keep running and report its status");
         if status["members"].as_array().is_some_and(|members| !members.is_empty()) {
-            formed.insert(status["cluster"].as_str().unwrap().to_owned());
+            cluster_ids.insert(status["cluster"].as_str().unwrap().to_owned());
         }
     }
-    assert!(formed.len() <= 1, "{formed:?}");
+    assert!(cluster_ids.len() <= 1, "{cluster_ids:?}");
 
-    if created.contains(&true) {
+    if succeeded.contains(&true) {
         cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     } else {
         for output in [&first, &second] {

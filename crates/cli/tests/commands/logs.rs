@@ -23,8 +23,8 @@ async fn waiting_node_logs_missing_members() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().display().to_string();
     let addresses = [(); 3].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
-    let [client, peer, other] = &addresses;
-    let join = format!("{peer},{other}");
+    let [client, peer, missing_peer] = &addresses;
+    let join = format!("{peer},{missing_peer}");
     let args = [
         "server",
         "--data-dir",
@@ -41,15 +41,19 @@ async fn waiting_node_logs_missing_members() {
 
     let mut node = command(&args, &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(node.stderr.take().unwrap()).lines();
-    let logged = async {
+    let wait_for_message = async {
         while let Some(line) = lines.next_line().await.expect("text") {
-            if line.contains("it waits for the 2 first members") && line.contains(other.as_str()) {
+            if line.contains("it waits for the 2 first members")
+                && line.contains(missing_peer.as_str())
+            {
                 return;
             }
         }
         panic!("the node exited without logging its missing peer");
     };
-    tokio::time::timeout(TEST_TIMEOUT, logged).await.expect("the message is logged in time");
+    tokio::time::timeout(TEST_TIMEOUT, wait_for_message)
+        .await
+        .expect("the message is logged in time");
 }
 
 #[tokio::test]
@@ -72,19 +76,19 @@ async fn security_event_is_not_logged_again_after_restart() {
     cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     let (next, _) = json(create, &endpoints).await;
 
-    let logged = |cluster: &mut Cluster, event: &str| {
+    let count_log_lines = |cluster: &mut Cluster, event: &str| {
         let log = cluster.process(0).log_tail(usize::MAX);
         log.lines().filter(|line| line.contains(event)).count()
     };
-    assert_eq!(logged(&mut cluster, "event=\"reuse\""), 1);
-    assert_eq!(logged(&mut cluster, "event=\"family_revoked\""), 1);
+    assert_eq!(count_log_lines(&mut cluster, "event=\"reuse\""), 1);
+    assert_eq!(count_log_lines(&mut cluster, "event=\"family_revoked\""), 1);
     assert_eq!(event_count(&endpoints, "reuse"), 0, "a restart resets the counter");
 
     // Events after the restart are logged.
     let token = next["token"].as_str().unwrap();
     jeton_with_stdin(rotate, &endpoints, token).await;
     jeton_with_stdin(rotate, &endpoints, token).await;
-    assert_eq!(logged(&mut cluster, "event=\"reuse\""), 2);
+    assert_eq!(count_log_lines(&mut cluster, "event=\"reuse\""), 2);
     assert_eq!(event_count(&endpoints, "reuse"), 1);
 }
 

@@ -64,12 +64,13 @@ impl Node {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let (report, _) = json("cluster check", &self.address).await;
-            let found =
+            let reported_kinds =
                 report["problems"].as_array().unwrap().iter().map(|problem| &problem["kind"]);
             // Ignore `host_stalls`, which a busy test machine causes.
-            let mut found: Vec<_> = found.filter(|kind| *kind != "host_stalls").collect();
-            found.sort_by_key(|kind| kind.as_str());
-            if found == kinds {
+            let mut reported_kinds: Vec<_> =
+                reported_kinds.filter(|kind| *kind != "host_stalls").collect();
+            reported_kinds.sort_by_key(|kind| kind.as_str());
+            if reported_kinds == kinds {
                 return report;
             }
 

@@ -3,7 +3,7 @@
 use super::{cluster, code, jeton, json, stderr_text};
 
 #[tokio::test]
-async fn a_code_is_consumed_once_on_the_command_line() {
+async fn authorization_code_can_be_consumed_only_once() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
@@ -31,16 +31,17 @@ async fn a_code_is_consumed_once_on_the_command_line() {
     let (page, _) = json("record find consent alice --page-size 2", &endpoints).await;
     assert_eq!(page["records"].as_array().unwrap().len(), 2, "{page}");
     let next = page["next_page"].as_str().unwrap();
-    let (rest, _) = json(&format!("record find consent alice --page {next}"), &endpoints).await;
-    assert_eq!(rest["records"].as_array().unwrap().len(), 1, "{rest}");
+    let (second_page, _) =
+        json(&format!("record find consent alice --page {next}"), &endpoints).await;
+    assert_eq!(second_page["records"].as_array().unwrap().len(), 1, "{second_page}");
 
     json("record delete --all-of alice consent", &endpoints).await;
-    let (none, _) = json("record find consent alice", &endpoints).await;
-    assert!(none["records"].as_array().unwrap().is_empty(), "{none}");
+    let (empty_page, _) = json("record find consent alice", &endpoints).await;
+    assert!(empty_page["records"].as_array().unwrap().is_empty(), "{empty_page}");
 }
 
 #[tokio::test]
-async fn guess_limits_and_proof_expiry_are_enforced() {
+async fn guess_limits_and_dpop_proof_expiry_are_enforced() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
@@ -64,14 +65,18 @@ async fn guess_limits_and_proof_expiry_are_enforced() {
     let rate_limited = jeton("record look-up device WDJB --index --guesser ip", &endpoints).await;
     assert!(stderr_text(&rate_limited).contains("too many"), "{}", stderr_text(&rate_limited));
 
-    let seen = "record seen-once dpop --issuer web --id j --expires-at 9999999999999";
-    assert_eq!(code(&jeton(seen, &endpoints).await), 2, "the expiry is too far in the future");
-    let seen = "record seen-once dpop --issuer web --id j --expires-at 1";
-    let (past, exit) = json(seen, &endpoints).await;
+    let seen_once_command = "record seen-once dpop --issuer web --id j --expires-at 9999999999999";
+    assert_eq!(
+        code(&jeton(seen_once_command, &endpoints).await),
+        2,
+        "the expiry is too far in the future"
+    );
+    let seen_once_command = "record seen-once dpop --issuer web --id j --expires-at 1";
+    let (past, exit) = json(seen_once_command, &endpoints).await;
     assert_eq!((past["result"].as_str(), exit), (Some("EXPIRED"), 1));
 
-    let (none, _) = json("record collect-expired device", &endpoints).await;
-    assert_eq!(none["count"].as_u64(), Some(0));
+    let (collection, _) = json("record collect-expired device", &endpoints).await;
+    assert_eq!(collection["count"].as_u64(), Some(0));
 }
 
 #[tokio::test]

@@ -18,24 +18,27 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
     let (us, _) =
         json(&format!("{create} --attribute region=us --attribute ip=10.1.2.3"), &endpoints).await;
     let (exempt, _) = json(&format!("{create} --attribute region=eu"), &endpoints).await;
-    let name = |created: &serde_json::Value| created["family"].as_str().unwrap().to_owned();
+    let family_id = |created: &serde_json::Value| created["family"].as_str().unwrap().to_owned();
 
-    let (dry, exit) = json("revoke --tenant acme --ip 10.0.0.0/8 --dry-run", &endpoints).await;
-    assert_eq!((dry["result"].as_str(), exit), (Some("DRY_RUN"), 0));
-    assert_eq!((&dry["matched"]["families"], &dry["matched"]["exact"]), (&2.into(), &true.into()));
+    let (dry_run, exit) = json("revoke --tenant acme --ip 10.0.0.0/8 --dry-run", &endpoints).await;
+    assert_eq!((dry_run["result"].as_str(), exit), (Some("DRY_RUN"), 0));
+    assert_eq!(
+        (&dry_run["matched"]["families"], &dry_run["matched"]["exact"]),
+        (&2.into(), &true.into())
+    );
 
-    let except = format!("--except-family {} --except-session nobody", name(&exempt));
+    let except = format!("--except-family {} --except-session nobody", family_id(&exempt));
     let revoke = format!("revoke --tenant acme --region eu {except} --reason law --wait-all");
     let (revoked, exit) = json(&revoke, &endpoints).await;
     assert_eq!((revoked["result"].as_str(), exit), (Some("REVOKED"), 0));
     assert_eq!((&revoked["matched"]["families"], &revoked["predicate"]), (&1.into(), &true.into()));
-    assert_eq!(revoked["kept_families"][0], name(&exempt));
+    assert_eq!(revoked["kept_families"][0], family_id(&exempt));
     assert_eq!(revoked["kept_sessions"].as_array().map(Vec::len), Some(0), "unknown session");
     assert_eq!(revoked["everywhere"]["all"], true);
 
     for (created, state) in [(&eu, "DEAD"), (&us, "ACTIVE"), (&exempt, "ACTIVE")] {
         let (family, _) =
-            json(&format!("family get --tenant acme {}", name(created)), &endpoints).await;
+            json(&format!("family get --tenant acme {}", family_id(created)), &endpoints).await;
         assert_eq!(family["state"], state, "{family}");
     }
 
@@ -43,7 +46,7 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
     let position = revoked["position"].as_str().unwrap();
     let show = format!("revocation show --tenant acme {position}");
     let deadline = Instant::now() + TEST_TIMEOUT;
-    let done = loop {
+    let swept_revocation = loop {
         let (revocation, exit) = json(&show, &endpoints).await;
         assert_eq!((exit, &revocation["reason"]), (0, &"law".into()), "{revocation}");
         if revocation["state"] == "DONE" {
@@ -53,7 +56,7 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
         assert!(Instant::now() < deadline, "the sweep did not finish: {revocation}");
     };
     assert_eq!(
-        (&done["sweep"]["families_marked"], &done["criteria"][0]),
+        (&swept_revocation["sweep"]["families_marked"], &swept_revocation["criteria"][0]),
         (&1.into(), &"region=eu".into())
     );
 
@@ -73,9 +76,13 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
     let ambiguous = jeton("revoke --tenant acme --ip 10.1.0.0/8", &endpoints).await;
     assert!(stderr_text(&ambiguous).contains("10.0.0.0/8"), "{}", stderr_text(&ambiguous));
 
-    let nothing = jeton("revocation show --tenant acme 12", &endpoints).await;
-    assert_eq!(code(&nothing), 1, "{}", stderr_text(&nothing));
-    assert!(stderr_text(&nothing).contains("no revocation is kept"), "{}", stderr_text(&nothing));
+    let unknown_position = jeton("revocation show --tenant acme 12", &endpoints).await;
+    assert_eq!(code(&unknown_position), 1, "{}", stderr_text(&unknown_position));
+    assert!(
+        stderr_text(&unknown_position).contains("no revocation is kept"),
+        "{}",
+        stderr_text(&unknown_position)
+    );
 
     // `revocation show` also describes the end of a session.
     json("session create s --subject yan --tenant acme", &endpoints).await;
@@ -126,14 +133,14 @@ async fn revocations_match_the_ip_and_region_of_logins() {
     json(&format!("{create} --ip 10.1.2.3 --region us at-work"), &endpoints).await;
     json(&format!("{create} --region eu at-home"), &endpoints).await;
 
-    let matches = async |criteria: &str| {
-        let (dry, _) =
+    let count_matches = async |criteria: &str| {
+        let (dry_run, _) =
             json(&format!("revoke --tenant acme --dry-run {criteria}"), &endpoints).await;
-        (dry["matched"]["families"].as_u64(), dry["matched"]["sessions"].as_u64())
+        (dry_run["matched"]["families"].as_u64(), dry_run["matched"]["sessions"].as_u64())
     };
-    assert_eq!(matches("--ip 10.0.0.0/8").await, (Some(1), Some(1)));
-    assert_eq!(matches("--region eu").await, (Some(1), Some(1)));
-    assert_eq!(matches("--region us --ip 10.0.0.0/8").await, (Some(0), Some(1)));
+    assert_eq!(count_matches("--ip 10.0.0.0/8").await, (Some(1), Some(1)));
+    assert_eq!(count_matches("--region eu").await, (Some(1), Some(1)));
+    assert_eq!(count_matches("--region us --ip 10.0.0.0/8").await, (Some(0), Some(1)));
 
     // A revocation matches the address from which a family was last used. One family moves into the
     // address range, and then another moves out of it.
@@ -144,7 +151,7 @@ async fn revocations_match_the_ip_and_region_of_logins() {
         )
     };
     assert_eq!(rotate(&home, "10.9.9.9").await["result"], "ROTATED");
-    assert_eq!(matches("--ip 10.0.0.0/8").await, (Some(2), Some(1)));
+    assert_eq!(count_matches("--ip 10.0.0.0/8").await, (Some(2), Some(1)));
     assert_eq!(rotate(&office, "192.168.0.2").await["result"], "ROTATED");
-    assert_eq!(matches("--ip 10.0.0.0/8").await, (Some(1), Some(1)));
+    assert_eq!(count_matches("--ip 10.0.0.0/8").await, (Some(1), Some(1)));
 }

@@ -12,9 +12,9 @@ use super::TEST_TIMEOUT;
 use super::typed::command;
 
 /// The service manager's end of the notification socket. Reads block.
-struct Manager(UnixDatagram);
+struct ServiceManager(UnixDatagram);
 
-impl Manager {
+impl ServiceManager {
     fn new(socket: std::io::Result<UnixDatagram>) -> Self {
         let socket = socket.expect("the socket can be bound");
         socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("the read timeout can be set");
@@ -29,7 +29,7 @@ impl Manager {
     }
 
     /// Receives the next notification that is not just a `STATUS` update.
-    fn next_change(&self) -> String {
+    fn next_state_change(&self) -> String {
         loop {
             let message = self.next_message();
             if !message.starts_with("STATUS=") {
@@ -59,9 +59,9 @@ fn signal(server: &Child, signal: Signal) {
 async fn manager_is_notified_of_start_reload_and_stop() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
-    let manager = Manager::new(UnixDatagram::bind(&path));
+    let manager = ServiceManager::new(UnixDatagram::bind(&path));
     let mut server = spawn_server(path.to_str().unwrap(), &dir, &[]);
-    assert_eq!(manager.next_change(), "READY=1\nSTATUS=");
+    assert_eq!(manager.next_state_change(), "READY=1\nSTATUS=");
 
     signal(&server, Signal::HUP);
     let reloading = manager.next_message();
@@ -79,7 +79,7 @@ async fn waiting_server_reports_its_status_and_stays_unready_after_reload() {
     let dir = tempfile::tempdir().unwrap();
     let name = format!("jeton-test-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).unwrap();
-    let manager = Manager::new(UnixDatagram::bind_addr(&address));
+    let manager = ServiceManager::new(UnixDatagram::bind_addr(&address));
 
     // With `--bootstrap-expect 0`, the server waits for `cluster init` and is not ready.
     let mut server = spawn_server(&format!("@{name}"), &dir, &["--bootstrap-expect", "0"]);
@@ -87,10 +87,11 @@ async fn waiting_server_reports_its_status_and_stays_unready_after_reload() {
 
     signal(&server, Signal::HUP);
     let mut log = BufReader::new(server.stderr.take().unwrap()).lines();
-    while !log.next_line().await.unwrap().expect("the server is running").contains("was reloaded") {}
+    while !log.next_line().await.unwrap().expect("the server is running").contains("was reloaded") {
+    }
 
     // The reload must not have sent `READY=1`, so the next state change is the shutdown.
     signal(&server, Signal::TERM);
-    assert_eq!(manager.next_change(), "STOPPING=1");
+    assert_eq!(manager.next_state_change(), "STOPPING=1");
     assert!(server.wait().await.unwrap().success());
 }

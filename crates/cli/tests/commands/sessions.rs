@@ -15,8 +15,9 @@ async fn session_can_be_created_touched_and_ended() {
     let again = jeton(create, &endpoints).await;
     assert_eq!(code(&again), 1, "{}", stderr_text(&again));
 
-    let bound = "token create --tenant acme --subject alice --client web --session sid-1";
-    let (token, exit) = json(bound, &endpoints).await;
+    let create_bound_token =
+        "token create --tenant acme --subject alice --client web --session sid-1";
+    let (token, exit) = json(create_bound_token, &endpoints).await;
     assert_eq!(exit, 0, "{token}");
     let (family, _) = json(
         &format!("family get --tenant acme {}", token["family"].as_str().unwrap()),
@@ -44,8 +45,8 @@ async fn session_can_be_created_touched_and_ended() {
         (code(&refused), parse_json_output(&refused)["cause"].as_str()),
         (1, Some("SESSION"))
     );
-    let late = jeton(bound, &endpoints).await;
-    assert_eq!(code(&late), 1, "{}", stderr_text(&late));
+    let creation_after_end = jeton(create_bound_token, &endpoints).await;
+    assert_eq!(code(&creation_after_end), 1, "{}", stderr_text(&creation_after_end));
 
     // Ending a session that has already ended, or that doesn't exist, is not an error.
     let (again, exit) = json("session end --tenant acme sid-1", &endpoints).await;

@@ -26,17 +26,17 @@ fn signal(child: &Child, signal: Signal) {
 
 /// Waits for a line that contains `expected`, and returns the line.
 pub async fn wait_for_line(lines: &mut Lines<BufReader<ChildStderr>>, expected: &str) -> String {
-    let found = async {
-        let mut all = String::new();
+    let search = async {
+        let mut output = String::new();
         while let Some(line) = lines.next_line().await.expect("text") {
             if line.contains(expected) {
                 return line;
             }
-            all += &format!("{line}\n");
+            output += &format!("{line}\n");
         }
-        panic!("the process exited without printing {expected:?}:\n{all}")
+        panic!("the process exited without printing {expected:?}:\n{output}")
     };
-    timeout(TEST_TIMEOUT, found).await.unwrap_or_else(|_| panic!("timed out on {expected:?}"))
+    timeout(TEST_TIMEOUT, search).await.unwrap_or_else(|_| panic!("timed out on {expected:?}"))
 }
 
 async fn wait_until(description: &str, condition: impl Fn() -> bool) {
@@ -52,13 +52,13 @@ async fn sighup_reloads_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
     let (authority, _) = Authority::new("jeton", CERTIFICATE_VALIDITY).unwrap();
-    let certify = |name: &str| {
+    let write_certificate = |name: &str| {
         let issued =
             authority.issue(Purpose::Node, &[name.to_owned()], CERTIFICATE_VALIDITY).unwrap();
         std::fs::write(file("key.pem"), issued.key).unwrap();
         std::fs::write(file("cert.pem"), issued.certificate).unwrap();
     };
-    certify("old.test");
+    write_certificate("old.test");
 
     let data = file("data");
     let certificate = file("cert.pem");
@@ -72,15 +72,15 @@ async fn sighup_reloads_certificates() {
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "started").await;
 
-    certify("new.test");
+    write_certificate("new.test");
     signal(&server, Signal::HUP);
     // A server also rereads its files every 30 s. The timeout is shorter, so the test passes only
     // if the signal causes the reload.
-    let logged = timeout(
+    let wait_for_reload = timeout(
         Duration::from_secs(20),
         wait_for_line(&mut lines, "the new certificate is in use"),
     );
-    assert!(logged.await.expect("the signal causes a reload").contains("new.test"));
+    assert!(wait_for_reload.await.expect("the signal causes a reload").contains("new.test"));
 
     signal(&server, Signal::TERM);
     wait_for_line(&mut lines, "stopped").await;
@@ -167,19 +167,21 @@ async fn signal_to_lock_run_terminates_its_command() {
             _ => Signal::KILL,
         };
 
-        let script = dir.path().join(name);
-        let work = dir.path().join(format!("{name}-work"));
+        let shell_pid_file = dir.path().join(name);
+        let worker_pid_file = dir.path().join(format!("{name}-work"));
         // The shell waits for a worker process, which must not outlive the lock holder.
         let text = format!(
             "sh -c 'echo $$ >{}; exec sleep 600' & echo $$ >{}; wait; echo over",
-            work.display(),
-            script.display()
+            worker_pid_file.display(),
+            shell_pid_file.display()
         );
         let args = ["lock", "run", name, "--ttl", "2s", "--", "bash", "-c", &text];
         let variables = [("JETON_ENDPOINTS", endpoints.as_str())];
         let mut holder = command(&args, &variables).stdout(Stdio::null()).spawn().unwrap();
-        wait_until("the command runs", || read_pid(&script).is_some() && read_pid(&work).is_some())
-            .await;
+        wait_until("the command runs", || {
+            read_pid(&shell_pid_file).is_some() && read_pid(&worker_pid_file).is_some()
+        })
+        .await;
 
         signal(&holder, kind);
         holder.wait().await.unwrap();
@@ -188,7 +190,7 @@ async fn signal_to_lock_run_terminates_its_command() {
         let next = format!("lock run {name} --wait 30s -- true");
         let next = jeton(&next, &endpoints).await;
         assert_eq!(code(&next), 0, "{}", stderr_text(&next));
-        for file in [&script, &work] {
+        for file in [&shell_pid_file, &worker_pid_file] {
             assert!(!is_running(read_pid(file).unwrap()), "SIG{name}: {} runs", file.display());
         }
     }

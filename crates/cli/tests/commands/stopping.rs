@@ -36,34 +36,35 @@ async fn assert_clean_stop(args: &str, trigger: &str, signal: Signal) {
         .expect("jeton starts");
 
     let mut lines = BufReader::new(child.stderr.take().expect("standard error")).lines();
-    let triggered = async {
-        let mut all = String::new();
+    let wait_for_trigger = async {
+        let mut output = String::new();
         while let Some(line) = lines.next_line().await.expect("text") {
-            all += &format!("{line}\n");
+            output += &format!("{line}\n");
             if line.contains(trigger) {
                 return;
             }
         }
-        panic!("{args} ended without {trigger:?}:\n{all}");
+        panic!("{args} ended without {trigger:?}:\n{output}");
     };
-    tokio::time::timeout(TEST_TIMEOUT, triggered).await.expect("the trigger is printed");
+    tokio::time::timeout(TEST_TIMEOUT, wait_for_trigger).await.expect("the trigger is printed");
     // The command starts three nodes, but the last one may not yet show its command line in
     // `/proc`.
     assert!(count_nodes_in(dir.path()) >= 2, "{args}: no nodes");
 
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("still running");
     kill_process(pid, signal).expect("the process can be signalled");
-    let rest = async {
-        let mut rest = String::new();
+    let wait_for_exit = async {
+        let mut final_output = String::new();
         while let Some(line) = lines.next_line().await.expect("text") {
-            rest += &format!("{line}\n");
+            final_output += &format!("{line}\n");
         }
-        (child.wait().await.expect("the exit status is available"), rest)
+        (child.wait().await.expect("the exit status is available"), final_output)
     };
-    let (status, rest) = tokio::time::timeout(TEST_TIMEOUT, rest).await.expect("jeton exits in time");
+    let (status, final_output) =
+        tokio::time::timeout(TEST_TIMEOUT, wait_for_exit).await.expect("jeton exits in time");
 
-    assert_eq!(status.code(), Some(3), "{args}, {signal:?}: {rest}");
-    assert!(rest.contains("stopped by SIG"), "{rest}");
+    assert_eq!(status.code(), Some(3), "{args}, {signal:?}: {final_output}");
+    assert!(final_output.contains("stopped by SIG"), "{final_output}");
     assert_eq!(count_nodes_in(dir.path()), 0, "{args}, {signal:?}: nodes are still running");
     let leftovers: Vec<_> = std::fs::read_dir(dir.path()).expect("a directory").collect();
     assert!(leftovers.is_empty(), "{args}, {signal:?}: {leftovers:?}");

@@ -38,8 +38,8 @@ async fn assert_waits_for(dir: &Path, args: &str, last_arg: &str, source: &str) 
 
     // If the key command were still running, it would keep standard error open, and reading to the
     // end would time out.
-    let rest = async { while let Ok(Some(_)) = lines.next_line().await {} };
-    timeout(TEST_TIMEOUT / 2, rest).await.expect("nothing is left running");
+    let drain_stderr = async { while let Ok(Some(_)) = lines.next_line().await {} };
+    timeout(TEST_TIMEOUT / 2, drain_stderr).await.expect("nothing is left running");
 }
 
 #[tokio::test]

@@ -38,20 +38,20 @@ async fn backup_after_erasure_contains_only_the_subjects_revocation() {
 
     // Restore a new backup into a directory, so that its rows can be inspected.
     let backup = cluster.dir().join("behind.backup").display().to_string();
-    let taken = jeton(&format!("backup create --to {backup}"), &endpoints).await;
-    assert_eq!(code(&taken), 0, "{}", stderr_text(&taken));
+    let backup_output = jeton(&format!("backup create --to {backup}"), &endpoints).await;
+    assert_eq!(code(&backup_output), 0, "{}", stderr_text(&backup_output));
     let dir = cluster.dir().join("restored").display().to_string();
     let restored = jeton(&format!("backup restore {backup} --data-dir {dir}"), "").await;
     assert_eq!(code(&restored), 0, "{}", stderr_text(&restored));
 
     for kind in jeton_core::inspect::kinds() {
-        let may_name = ["cutoff", "erased", "expiry", "feed", "reply"].contains(&kind);
-        assert!(may_name || !rows_contain(kind, "alice", &dir).await, "{kind}");
+        let may_contain_subject = ["cutoff", "erased", "expiry", "feed", "reply"].contains(&kind);
+        assert!(may_contain_subject || !rows_contain(kind, "alice", &dir).await, "{kind}");
     }
     assert!(rows_contain("family", "bob", &dir).await);
 
-    let nobody = jeton("subject erase alice --tenant nobody", &endpoints).await;
-    assert_ne!(code(&nobody), 0);
+    let unknown_tenant = jeton("subject erase alice --tenant nobody", &endpoints).await;
+    assert_ne!(code(&unknown_tenant), 0);
 }
 
 /// Reads all files under `dir` recursively. The node may remove files concurrently.

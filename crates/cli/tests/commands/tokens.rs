@@ -44,8 +44,11 @@ async fn token_can_be_created_rotated_and_revoked() {
 
     let (revoked, exit) = json("revoke --tenant acme --subject alice", &endpoints).await;
     assert_eq!((revoked["result"].as_str(), exit), (Some("REVOKED"), 0));
-    let dead = jeton_with_stdin(rotate, &endpoints, newest).await;
-    assert_eq!((code(&dead), parse_json_output(&dead)["reason"].as_str()), (1, Some("REVOKED")));
+    let refusal = jeton_with_stdin(rotate, &endpoints, newest).await;
+    assert_eq!(
+        (code(&refusal), parse_json_output(&refusal)["reason"].as_str()),
+        (1, Some("REVOKED"))
+    );
 }
 
 #[tokio::test]
@@ -67,8 +70,9 @@ async fn token_reuse_revokes_the_family() {
     // Presenting the first token again revokes the family, including its newest token.
     let reused = jeton_with_stdin(rotate, &endpoints, stolen).await;
     assert_eq!((code(&reused), parse_json_output(&reused)["reason"].as_str()), (1, Some("REUSED")));
-    let owner = jeton_with_stdin(rotate, &endpoints, third["token"].as_str().unwrap()).await;
-    assert_eq!(parse_json_output(&owner)["cause"], "REUSE");
+    let owner_refresh =
+        jeton_with_stdin(rotate, &endpoints, third["token"].as_str().unwrap()).await;
+    assert_eq!(parse_json_output(&owner_refresh)["cause"], "REUSE");
 }
 
 #[tokio::test]
@@ -86,9 +90,9 @@ async fn tenant_set_changes_only_the_given_settings() {
 
     // The change above has raised the version, so the version at creation is outdated.
     let version = created["version"].as_u64().unwrap();
-    let late =
+    let outdated_change =
         jeton(&format!("tenant set acme --shadow false --if-version {version}"), &endpoints).await;
-    assert_eq!(code(&late), 1, "{}", stderr_text(&late));
+    assert_eq!(code(&outdated_change), 1, "{}", stderr_text(&outdated_change));
     assert_eq!(code(&jeton("tenant set acme", &endpoints).await), 2, "nothing to change");
 
     let (key, _) = json("tenant rotate-key acme", &endpoints).await;
@@ -115,24 +119,21 @@ async fn opaque_tokens_are_minted_rotated_adopted_and_revoked() {
     let rotate = "token rotate --tenant acme --client web - -o json";
     let adopt = "token rotate --tenant acme --client web --adopt - -o json";
     let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
-    let sibling = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
-    let loser = parse_json_output(&jeton_with_stdin(adopt, &endpoints, token).await);
+    let replay = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
+    let adoption = parse_json_output(&jeton_with_stdin(adopt, &endpoints, token).await);
     assert_eq!(
         (second["result"].as_str(), second["generation"].as_u64()),
         (Some("ROTATED"), Some(1))
     );
+    assert_eq!((replay["result"].as_str(), &replay["token"]), (Some("REPLAYED"), &second["token"]));
     assert_eq!(
-        (sibling["result"].as_str(), &sibling["token"]),
-        (Some("REPLAYED"), &second["token"])
-    );
-    assert_eq!(
-        (loser["result"].as_str(), loser["generation"].as_u64()),
+        (adoption["result"].as_str(), adoption["generation"].as_u64()),
         (Some("ADOPTED"), Some(1))
     );
-    assert_ne!(loser["token"], second["token"]);
+    assert_ne!(adoption["token"], second["token"]);
 
     let validate = "token validate --tenant acme -o json -";
-    for response in [&second, &loser] {
+    for response in [&second, &adoption] {
         let valid =
             jeton_with_stdin(validate, &endpoints, response["token"].as_str().unwrap()).await;
         assert_eq!(parse_json_output(&valid)["opaque"].as_bool(), Some(true));
@@ -190,10 +191,11 @@ async fn families_are_capped_listed_and_counted() {
     let (page, _) = json("token list --tenant acme --subject alice --limit 2", &endpoints).await;
     assert_eq!(page["families"].as_array().unwrap().len(), 2);
     let next = page["next_page"].as_str().unwrap();
-    let rest = format!("token list --tenant acme --subject alice --limit 2 --page {next}");
-    let (rest, _) = json(&rest, &endpoints).await;
-    assert_eq!(rest["families"][0]["family"], created[3]["family"]);
-    assert!(rest["next_page"].is_null());
+    let list_next_page =
+        format!("token list --tenant acme --subject alice --limit 2 --page {next}");
+    let (second_page, _) = json(&list_next_page, &endpoints).await;
+    assert_eq!(second_page["families"][0]["family"], created[3]["family"]);
+    assert!(second_page["next_page"].is_null());
 
     let count = async |filter: &str| {
         let (count, exit) = json(&format!("token count --tenant acme {filter}"), &endpoints).await;

@@ -25,8 +25,8 @@ pub fn command(args: &[&str], variables: &[(&str, &str)]) -> Command {
 }
 
 async fn run(args: &[&str], variables: &[(&str, &str)]) -> Output {
-    let ended = tokio::time::timeout(TEST_TIMEOUT, command(args, variables).output()).await;
-    ended.expect("jeton exits in time").expect("jeton starts")
+    let output = tokio::time::timeout(TEST_TIMEOUT, command(args, variables).output()).await;
+    output.expect("jeton exits in time").expect("jeton starts")
 }
 
 /// Creates the file `name` in `dir` with the given content, and returns its path.
@@ -61,7 +61,7 @@ async fn ids_may_begin_with_a_dash() {
 }
 
 #[tokio::test]
-async fn an_empty_criterion_is_refused_and_nobody_else_is_revoked() {
+async fn empty_criterion_is_refused_and_revokes_nothing() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     let variables = [("JETON_ENDPOINTS", endpoints.as_str()), ("JETON_OUTPUT", "json")];
@@ -165,10 +165,11 @@ async fn keys_are_read_from_stdin_and_control_characters_are_escaped() {
 
     let put = "record put code SplxlOBeZQ --value v --lifetime 1m";
     assert_eq!(code(&jeton(put, &endpoints).await), 0);
-    let got = jeton_with_stdin("record get code - -o json", &endpoints, "SplxlOBeZQ\n").await;
-    assert_eq!(parse_json_output(&got)["value"], "v", "{}", stderr_text(&got));
-    let nothing = jeton("record get code -", &endpoints).await;
-    assert_eq!(code(&nothing), 2, "{}", stderr_text(&nothing));
+    let get_output =
+        jeton_with_stdin("record get code - -o json", &endpoints, "SplxlOBeZQ\n").await;
+    assert_eq!(parse_json_output(&get_output)["value"], "v", "{}", stderr_text(&get_output));
+    let empty_stdin = jeton("record get code -", &endpoints).await;
+    assert_eq!(code(&empty_stdin), 2, "{}", stderr_text(&empty_stdin));
 
     let create = "token create --subject alice --client web --code - -o json";
     let created = jeton_with_stdin(create, &endpoints, "SplxlOBeZQ\r\n").await;
@@ -212,7 +213,7 @@ async fn backup_can_be_piped_and_passphrase_encoding_is_ignored() {
     assert_eq!((&verified["result"], &verified["tenants"]), (&json!("WHOLE"), &json!(["acme"])));
 
     // Save the same passphrase as plain UTF-8, as UTF-8 with a byte order mark, and as UTF-16.
-    let typed = file(dir.path(), "typed", "correct hörse\n".as_bytes());
+    let plain_utf8 = file(dir.path(), "typed", "correct hörse\n".as_bytes());
     let with_bom = file(dir.path(), "marked", "\u{feff}correct hörse\r\n".as_bytes());
     let utf16: Vec<u8> =
         "\u{feff}correct hörse\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -221,7 +222,7 @@ async fn backup_can_be_piped_and_passphrase_encoding_is_ignored() {
     let sealed =
         jeton(&format!("backup create --to - --passphrase-file {with_bom}"), &endpoints).await;
     let sealed = file(dir.path(), "sealed", &sealed.stdout);
-    for passphrase_file in [&typed, &with_bom, &utf16] {
+    for passphrase_file in [&plain_utf8, &with_bom, &utf16] {
         let opened =
             jeton(&format!("backup verify {sealed} --passphrase-file {passphrase_file}"), "").await;
         assert_eq!(code(&opened), 0, "{passphrase_file}: {}", stderr_text(&opened));
@@ -236,8 +237,8 @@ async fn backup_can_be_piped_and_passphrase_encoding_is_ignored() {
     incoming.finish(&OperatorKeys::default()).unwrap();
     let verify = format!("backup verify {} --passphrase-file", old.display());
     assert_eq!(code(&jeton(&format!("{verify} {with_bom}"), "").await), 0);
-    let wrong = jeton(&format!("{verify} {typed}"), "").await;
-    assert_eq!(code(&wrong), 1, "{}", stderr_text(&wrong));
+    let without_bom = jeton(&format!("{verify} {plain_utf8}"), "").await;
+    assert_eq!(code(&without_bom), 1, "{}", stderr_text(&without_bom));
 }
 
 #[tokio::test]
@@ -267,8 +268,8 @@ async fn command_exits_quietly_on_a_closed_pipe() {
     drop(lines);
     // Its output pipe is closed now, so the command must exit, even though it has nothing more to
     // write.
-    let ended = tokio::time::timeout(TEST_TIMEOUT, watch.wait()).await.expect("jeton exits");
-    assert_eq!(ended.unwrap().code(), Some(0));
+    let exit_status = tokio::time::timeout(TEST_TIMEOUT, watch.wait()).await.expect("jeton exits");
+    assert_eq!(exit_status.unwrap().code(), Some(0));
     let mut stderr = String::new();
     watch.stderr.take().unwrap().read_to_string(&mut stderr).await.unwrap();
     assert_eq!(stderr, "");
@@ -276,8 +277,8 @@ async fn command_exits_quietly_on_a_closed_pipe() {
     for args in [&["completions", "bash"][..], &["config", "default"], &["--help"]] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let ended = command(args, &[]).stdout(writer).output().await.unwrap();
-        assert_eq!((code(&ended), stderr_text(&ended)), (0, String::new()), "{args:?}");
+        let output = command(args, &[]).stdout(writer).output().await.unwrap();
+        assert_eq!((code(&output), stderr_text(&output)), (0, String::new()), "{args:?}");
     }
 }
 

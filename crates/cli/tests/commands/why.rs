@@ -90,9 +90,9 @@ async fn why_reports_the_reason_for_each_kind_of_logout() {
 
 /// Returns the id of the token's family.
 async fn find_family(endpoints: &str, token: &str) -> String {
-    let known =
+    let report =
         parse_json_output(&jeton_with_stdin("why --tenant acme -o json -", endpoints, token).await);
-    known["logins"][0]["family"].as_str().expect("a family").to_owned()
+    report["logins"][0]["family"].as_str().expect("a family").to_owned()
 }
 
 /// Each case has session flags, login flags, and the expected output of `jeton why` after expiry.
@@ -131,7 +131,7 @@ async fn why_reports_the_reason_for_each_kind_of_expiry() {
 
 /// Returns the number of events in alice's login history, and the number of nodes whose history
 /// reaches back to the first of these events.
-async fn history(endpoints: &str) -> (usize, usize) {
+async fn count_events_and_complete_nodes(endpoints: &str) -> (usize, usize) {
     let (response, exit) = json("why --subject alice", endpoints).await;
     assert_eq!((exit, response["logins"].as_array().map(Vec::len)), (0, Some(1)), "{response}");
     assert!(
@@ -151,7 +151,7 @@ async fn history(endpoints: &str) -> (usize, usize) {
 }
 
 #[tokio::test]
-async fn the_history_of_a_login_is_known_while_one_node_has_it() {
+async fn login_history_is_available_while_any_node_stores_it() {
     let mut cluster = cluster(3).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
@@ -163,7 +163,7 @@ async fn the_history_of_a_login_is_known_while_one_node_has_it() {
 
     // Expect two events: the login and the revocation. A busy node may not respond at once.
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while history(&endpoints).await != (2, 3) {
+    while count_events_and_complete_nodes(&endpoints).await != (2, 3) {
         assert!(Instant::now() < deadline, "not every node has the history");
     }
 
@@ -175,7 +175,7 @@ async fn the_history_of_a_login_is_known_while_one_node_has_it() {
             cluster.restart(node).unwrap();
             cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
         }
-        while history(&endpoints).await != expected {
+        while count_events_and_complete_nodes(&endpoints).await != expected {
             assert!(Instant::now() < deadline, "the history is not {expected:?}");
         }
     }

@@ -32,14 +32,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
     });
 
-    let serving = async {
+    let serve_requests = async {
         while let Some(line) = lines.recv().await {
             let request: Value = serde_json::from_str(&line)?;
             spawn_local(respond(Rc::clone(&handles), request));
         }
         Ok(())
     };
-    LocalSet::new().run_until(serving).await
+    LocalSet::new().run_until(serve_requests).await
 }
 
 /// Handles a request and prints the response. The call runs in a separate task, because it may
@@ -74,9 +74,14 @@ fn error_response(failure: DriverError) -> Value {
                 Error::Failed { reason, .. } => reason.as_str(),
                 _ => "",
             };
-            let known = !error.outcome_unknown();
+            let is_outcome_known = !error.outcome_unknown();
             let message = error.to_string();
-            json!({"outcome": "error", "reason": reason, "outcome_known": known, "why": message})
+            json!({
+                "outcome": "error",
+                "reason": reason,
+                "outcome_known": is_outcome_known,
+                "why": message,
+            })
         }
     }
 }

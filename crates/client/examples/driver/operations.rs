@@ -27,13 +27,13 @@ pub async fn perform(tenant: &Tenant, request: Request<'_>, timeout: Duration) -
                 lifetime = duration("lifetime_ms"),
                 authenticated_at = position("authenticated_at")
             );
-            issued("issued", &tenant.create_family(new, timeout).await?)
+            token_response("issued", &tenant.create_family(new, timeout).await?)
         }
         "refresh" => {
             let context = RotateContext::new(request.text("client")?);
             match tenant.rotate(&request.token()?, context, timeout).await? {
-                Rotation::Rotated(token) => issued("rotated", &token),
-                Rotation::Replayed(token) => issued("replayed", &token),
+                Rotation::Rotated(token) => token_response("rotated", &token),
+                Rotation::Replayed(token) => token_response("replayed", &token),
                 Rotation::Superseded { .. } => outcome("superseded"),
                 Rotation::Refused(refusal) => return Err(refusal.into()),
             }
@@ -60,11 +60,12 @@ pub async fn perform(tenant: &Tenant, request: Request<'_>, timeout: Duration) -
             outcome("updated")
         }
         "list_families" => {
-            let page = tenant.list_families(&families(request)?, None, timeout).await?.value;
-            found("subjects", page.families.iter().map(|family| &family.subject))
+            let page =
+                tenant.list_families(&parse_family_filter(request)?, None, timeout).await?.value;
+            list_response("subjects", page.families.iter().map(|family| &family.subject))
         }
         "count_families" => {
-            let count = tenant.count_families(&families(request)?, timeout).await?.value;
+            let count = tenant.count_families(&parse_family_filter(request)?, timeout).await?.value;
             json!({"outcome": "found", "count": count.families})
         }
         _ => perform_session_operation(tenant, request, timeout).await?,
@@ -89,19 +90,20 @@ async fn perform_session_operation(
         }
         "end_session" => {
             let ended = tenant.end_session(session, None, timeout).await?;
-            json!({"outcome": "ended", "clients": texts(&ended.clients)})
+            json!({"outcome": "ended", "clients": to_strings(&ended.clients)})
         }
         "get_session" => {
             let view = tenant.get_session(session, Linearizable, timeout).await?.value;
             json!({"outcome": "found", "subject": view.subject.as_str()})
         }
-        "list_session_clients" => {
-            found("clients", tenant.list_session_clients(session, None, timeout).await?.value.rows)
-        }
+        "list_session_clients" => list_response(
+            "clients",
+            tenant.list_session_clients(session, None, timeout).await?.value.rows,
+        ),
         "list_sessions" => {
             let sessions = Sessions::of_subject(request.text("subject")?);
             let page = tenant.list_sessions(&sessions, None, timeout).await?.value;
-            found("sessions", page.rows.iter().map(|view| &view.session))
+            list_response("sessions", page.rows.iter().map(|view| &view.session))
         }
         _ => perform_record_operation(tenant, request, timeout).await?,
     })
@@ -115,7 +117,9 @@ async fn perform_record_operation(
     let kind = request.text("kind")?;
     let key = request.key("key")?;
     Ok(match request.text("do")? {
-        "put" => tenant.put_record(record(request)?, timeout).await.map(|_| outcome("put"))?,
+        "put" => {
+            tenant.put_record(parse_record(request)?, timeout).await.map(|_| outcome("put"))?
+        }
         "update" => {
             let update = RecordUpdate::new(kind, key).value(request.text("value")?.to_owned());
             tenant.update_record(update, timeout).await.map(|_| outcome("updated"))?
@@ -129,9 +133,9 @@ async fn perform_record_operation(
             value("found", &tenant.get_record(kind, key, Linearizable, timeout).await?.value.value)
         }
         "look_up" => {
-            let by = RecordName::Key(key);
+            let record_name = RecordName::Key(key);
             let guesser = request.text("guesser")?;
-            value("found", &tenant.look_up_record(kind, by, guesser, timeout).await?.value)
+            value("found", &tenant.look_up_record(kind, record_name, guesser, timeout).await?.value)
         }
         "consume" => {
             let mut consumption = Consumption::new(kind, key);
@@ -166,7 +170,7 @@ async fn perform_record_operation(
             } else {
                 tenant.find_records(kind, index_key, None, 100, timeout).await?
             };
-            found(
+            list_response(
                 "values",
                 page.value.records.iter().map(|row| String::from_utf8_lossy(&row.value)),
             )
@@ -195,10 +199,13 @@ async fn perform_access_operation(
     timeout: Duration,
 ) -> Result<Value> {
     Ok(match request.text("do")? {
-        "suspend" => {
-            tenant.suspend(root(request)?, None, timeout).await.map(|_| outcome("suspended"))?
+        "suspend" => tenant
+            .suspend(parse_suspendable(request)?, None, timeout)
+            .await
+            .map(|_| outcome("suspended"))?,
+        "resume" => {
+            tenant.resume(parse_suspendable(request)?, timeout).await.map(|_| outcome("resumed"))?
         }
-        "resume" => tenant.resume(root(request)?, timeout).await.map(|_| outcome("resumed"))?,
         "get_revocation" => {
             tenant.revocation(request.position("position")?, Linearizable, timeout).await?;
             outcome("found")
@@ -233,7 +240,7 @@ async fn revoke(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> Res
         "log_out_all_users" => tenant.log_out_all_users(None, timeout).await?,
         "reauthenticate" => tenant.require_reauthentication(subject, None, timeout).await?,
         "revoke_where" => {
-            let cut = with!(
+            let criteria = with!(
                 Cut::of_whole_tenant(),
                 request,
                 subject = text("subject"),
@@ -242,7 +249,7 @@ async fn revoke(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> Res
                 created_before = time("created_before_ms"),
                 request_id = request_id("request_id")
             );
-            tenant.revoke_where(cut, timeout).await?
+            tenant.revoke_where(criteria, timeout).await?
         }
         "revoke" => tenant.revoke_family(request.family("family")?, None, timeout).await?.position,
         "revoke_token" => tenant.revoke_token(&request.token()?, client, timeout).await?.position,
@@ -266,7 +273,7 @@ async fn transact(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> R
             transaction.when(When::record_absent(absent.text("kind")?, absent.key("key")?));
     }
     for put in request.items("puts") {
-        transaction = transaction.then(Step::put_record(record(put)?));
+        transaction = transaction.then(Step::put_record(parse_record(put)?));
     }
 
     let done = transaction.send(timeout).await?;
@@ -277,7 +284,7 @@ async fn transact(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> R
     }
 }
 
-fn record(request: Request<'_>) -> Result<NewRecord> {
+fn parse_record(request: Request<'_>) -> Result<NewRecord> {
     let new = NewRecord::new(request.text("kind")?, request.key("key")?);
     let new = new.value(request.text("value")?.to_owned());
     let mut new = with!(
@@ -298,7 +305,7 @@ fn record(request: Request<'_>) -> Result<NewRecord> {
     Ok(new)
 }
 
-fn families(request: Request<'_>) -> Result<Families> {
+fn parse_family_filter(request: Request<'_>) -> Result<Families> {
     Ok(match request.optional("subject", Request::text)? {
         Some(subject) => with!(Families::of_subject(subject), request, client = text("client")),
         None => Families::of_client(request.text("client")?),
@@ -306,7 +313,7 @@ fn families(request: Request<'_>) -> Result<Families> {
 }
 
 /// Parses the subject to suspend. `suspend` takes a validated id, so an invalid id is `Untypable`.
-fn root(request: Request<'_>) -> Result<Suspendable> {
+fn parse_suspendable(request: Request<'_>) -> Result<Suspendable> {
     let subject = SubjectId::new(request.text("subject")?);
     subject.map(Suspendable::Subject).map_err(|_| DriverError::Untypable)
 }
@@ -315,7 +322,7 @@ fn outcome(outcome: &str) -> Value {
     json!({"outcome": outcome})
 }
 
-fn issued(outcome: &str, token: &Issued) -> Value {
+fn token_response(outcome: &str, token: &Issued) -> Value {
     json!({
         "outcome": outcome,
         "token": token.token.expose().expose(),
@@ -329,10 +336,10 @@ fn value(outcome: &str, value: &[u8]) -> Value {
     json!({"outcome": outcome, "value": String::from_utf8_lossy(value)})
 }
 
-fn found(name: &str, items: impl IntoIterator<Item = impl ToString>) -> Value {
-    json!({"outcome": "found", name: texts(items)})
+fn list_response(name: &str, items: impl IntoIterator<Item = impl ToString>) -> Value {
+    json!({"outcome": "found", name: to_strings(items)})
 }
 
-fn texts(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+fn to_strings(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
     items.into_iter().map(|item| item.to_string()).collect()
 }

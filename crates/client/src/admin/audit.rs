@@ -86,16 +86,16 @@ impl Admin {
         let response = self.call(RetryPolicy::Read, deadline, request).await?;
 
         let chain = |chain: pb::AuditChain| {
-            let name = <[u8; 8]>::try_from(&*chain.chain);
-            let name = name.map_err(|_| Error::protocol("invalid audit chain id"))?;
-            let code = <[u8; 16]>::try_from(&*chain.code);
-            let code = code.map_err(|_| Error::protocol("invalid audit chain MAC"))?;
+            let chain_id = <[u8; 8]>::try_from(&*chain.chain);
+            let chain_id = chain_id.map_err(|_| Error::protocol("invalid audit chain id"))?;
+            let mac = <[u8; 16]>::try_from(&*chain.code);
+            let mac = mac.map_err(|_| Error::protocol("invalid audit chain MAC"))?;
             Ok(AuditChain {
-                chain: ChainId(name),
+                chain: ChainId(chain_id),
                 node: chain.node_id,
                 sequence: chain.sequence,
                 told_at: UnixMs(chain.told_at_unix_ms),
-                code: Mac(code),
+                code: Mac(mac),
             })
         };
         let chains: Result<Vec<_>, Error> = response.chains.into_iter().map(chain).collect();

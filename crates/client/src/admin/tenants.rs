@@ -158,10 +158,10 @@ impl Admin {
             page_size: size_max,
             page_token: page.unwrap_or_default().to_owned(),
         };
-        let listed = self.read(deadline, request).await?;
+        let response = self.read(deadline, request).await?;
 
-        let tenants = listed.tenants.into_iter().map(|tenant| decode_tenant(Some(tenant)));
-        let next = Some(listed.next_page_token).filter(|token| !token.is_empty());
+        let tenants = response.tenants.into_iter().map(|tenant| decode_tenant(Some(tenant)));
+        let next = Some(response.next_page_token).filter(|token| !token.is_empty());
         Ok(TenantPage { tenants: tenants.collect::<Result<_, _>>()?, next })
     }
 
@@ -271,11 +271,11 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<(RecordKind, RecordKindSettings, Option<bool>)>, Error> {
         let request = pb::ListRecordKindsRequest { tenant: validate_tenant_name(tenant)? };
-        let listed = self.read(deadline, request).await?;
+        let response = self.read(deadline, request).await?;
 
-        let kinds = listed.kinds.iter().map(|listed| {
-            let decoded = jeton_wire::admin::record_kind_from_pb(listed);
-            decoded.map(|(kind, settings)| (kind, settings, listed.logins))
+        let kinds = response.kinds.iter().map(|entry| {
+            let decoded = jeton_wire::admin::record_kind_from_pb(entry);
+            decoded.map(|(kind, settings)| (kind, settings, entry.logins))
         });
         let kinds = kinds.collect::<Result<_, _>>();
         kinds.map_err(Error::protocol)
@@ -289,9 +289,9 @@ impl Admin {
         request: M,
         age_ms: fn(&mut M) -> &mut u64,
     ) -> CallFuture<'_, M::Response> {
-        self.call_with_timing(RetryPolicy::Idempotent, deadline, move |stamp| {
+        self.call_with_timing(RetryPolicy::Idempotent, deadline, move |timing| {
             let mut request = request.clone();
-            *age_ms(&mut request) = stamp.age_ms;
+            *age_ms(&mut request) = timing.age_ms;
             request
         })
     }

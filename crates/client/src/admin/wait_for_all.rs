@@ -45,11 +45,11 @@ impl Admin {
         loop {
             // The node must stop waiting before the attempt times out, so that its response, which
             // lists the pending members, still arrives.
-            let build_request = |stamp: AttemptTiming| {
-                let wait = stamp
+            let build_request = |timing: AttemptTiming| {
+                let wait = timing
                     .remaining
                     .saturating_sub(RESPONSE_MARGIN)
-                    .max(stamp.remaining / 2)
+                    .max(timing.remaining / 2)
                     .as_millis();
                 let wait_ms = u64::try_from(wait).unwrap_or(u64::MAX).clamp(1, WAIT_MAX_MS);
                 v1::WaitForAllRequest { position: position.0, wait_ms }

@@ -67,11 +67,11 @@ impl LeaseState {
         let now = Instant::now();
         self.deadline.send_if_modified(|deadline| {
             let new_deadline = local_deadline(sent_at, self.ttl);
-            let extends = now < *deadline && new_deadline > *deadline;
-            if extends {
+            let is_extended = now < *deadline && new_deadline > *deadline;
+            if is_extended {
                 *deadline = new_deadline;
             }
-            extends
+            is_extended
         });
 
         self.set_renew_at(sent_at + self.ttl / RENEWAL_INTERVAL_DIVISOR);

@@ -33,7 +33,7 @@ const RETRY_DELAY_DIVISOR: u32 = 30;
 #[derive(Default)]
 struct RenewalQueue {
     leases: Vec<Weak<LeaseState>>,
-    running: bool,
+    is_task_running: bool,
 }
 
 /// The task that renews all leases of a client.
@@ -48,7 +48,7 @@ impl Renewer {
     pub(crate) fn register(self: &Arc<Self>, lease: &Arc<LeaseState>) {
         let mut queue = self.queue.lock();
         queue.leases.push(Arc::downgrade(lease));
-        if !std::mem::replace(&mut queue.running, true) {
+        if !std::mem::replace(&mut queue.is_task_running, true) {
             tokio::spawn(Arc::clone(self).run());
         }
         drop(queue);
@@ -56,11 +56,11 @@ impl Renewer {
     }
 
     async fn run(self: Arc<Self>) {
-        while let Some(next) = self.renew_due() {
+        while let Some(next_renewal) = self.renew_due() {
             tokio::select! {
                 biased;
                 () = self.wakeup.notified() => {}
-                () = tokio::time::sleep_until(next) => {}
+                () = tokio::time::sleep_until(next_renewal) => {}
             }
         }
     }
@@ -77,13 +77,13 @@ impl Renewer {
                 .leases
                 .retain(|lease| lease.upgrade().is_some_and(|lease| lease.deadline() > now));
             let active: Vec<_> = queue.leases.iter().filter_map(Weak::upgrade).collect();
-            queue.running = !active.is_empty();
+            queue.is_task_running = !active.is_empty();
             active
         };
 
-        let next = active.iter().map(|lease| lease.renew_at()).min()?;
-        if next > now {
-            return Some(next);
+        let next_renewal = active.iter().map(|lease| lease.renew_at()).min()?;
+        if next_renewal > now {
+            return Some(next_renewal);
         }
 
         // Group the leases that are due, or nearly due, by tenant.
@@ -117,10 +117,10 @@ impl Renewer {
 async fn renew(batch: &[Arc<LeaseState>]) {
     let Some(first) = batch.first() else { return };
     let sent_at = Instant::now();
-    let shortest = batch.iter().map(|lease| lease.ttl).min().unwrap_or(Duration::ZERO);
+    let shortest_ttl = batch.iter().map(|lease| lease.ttl).min().unwrap_or(Duration::ZERO);
     let deadline = batch.iter().map(|lease| lease.deadline()).min().unwrap_or(sent_at);
     let names: Vec<_> = batch.iter().map(|lease| lease.name.clone()).collect();
-    let attempt_timeout = shortest / ATTEMPT_TIMEOUT_DIVISOR;
+    let attempt_timeout = shortest_ttl / ATTEMPT_TIMEOUT_DIVISOR;
 
     match first.tenant.renew_with_timeout(&names, attempt_timeout, Deadline::from(deadline)).await {
         Ok(lost) => {

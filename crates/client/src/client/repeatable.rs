@@ -15,7 +15,7 @@ use crate::error::Error;
 pub(crate) struct RepeatableWrite {
     request: RequestId,
     /// If the write creates a family, the secret of its first token, followed by the family's id.
-    pub(crate) family: Zeroizing<[u8; SECRET_BYTES + 16]>,
+    pub(crate) family_secret_and_id: Zeroizing<[u8; SECRET_BYTES + 16]>,
     started_at: Instant,
 }
 
@@ -36,10 +36,10 @@ impl Tenant {
     /// # Errors
     /// [`Error::Entropy`] if the system provides no randomness.
     pub fn repeatable(&self) -> Result<Self, Error> {
-        let mut family = Zeroizing::new([0; SECRET_BYTES + 16]);
-        self.client.fill_random(&mut family[..])?;
+        let mut family_secret_and_id = Zeroizing::new([0; SECRET_BYTES + 16]);
+        self.client.fill_random(&mut family_secret_and_id[..])?;
         let request = self.client.new_request_id()?;
-        let write = RepeatableWrite { request, family, started_at: Instant::now() };
+        let write = RepeatableWrite { request, family_secret_and_id, started_at: Instant::now() };
         Ok(Self { repeatable_write: Some(Arc::new(write)), ..self.strict() })
     }
 

@@ -102,14 +102,15 @@ impl Tenant {
 
     /// Fails with `error` if the tenant is strict. Otherwise succeeds, and logs the error as a
     /// warning unless `warn_once` has already been used.
-    pub(crate) fn fail_if_strict(&self, error: Error, logged: &Once) -> Result<(), Error> {
+    pub(crate) fn fail_if_strict(&self, error: Error, warn_once: &Once) -> Result<(), Error> {
         if self.is_strict {
             return Err(error);
         }
 
         let tenant = &self.tenant;
         let why = error.to_string();
-        logged.call_once(|| tracing::warn!(%tenant, ?why, "call Tenant::strict to get an error"));
+        warn_once
+            .call_once(|| tracing::warn!(%tenant, ?why, "call Tenant::strict to get an error"));
         Ok(())
     }
 
@@ -138,7 +139,7 @@ impl Tenant {
         deadline: Deadline,
         build_request: Box<dyn Fn() -> Request + Send + Sync + 'a>,
     ) -> CallFuture<'a, Response> {
-        static LOGGED: Once = Once::new();
+        static WARN_ONCE: Once = Once::new();
         Box::pin(async move {
             let attempt = |node: Arc<Node>, attempt| {
                 let request = build_request();
@@ -155,7 +156,10 @@ impl Tenant {
                 && let Code::TenantUnknown | Code::NameReused | Code::StaleRequest = refusal.code()
             {
                 let reason = refusal.code().as_str_name().trim_start_matches("CODE_");
-                self.fail_if_strict(Error::caller_fault(reason, refusal.message.clone()), &LOGGED)?;
+                self.fail_if_strict(
+                    Error::caller_fault(reason, refusal.message.clone()),
+                    &WARN_ONCE,
+                )?;
             }
             Ok(response)
         })
@@ -193,7 +197,7 @@ impl Tenant {
 }
 
 /// Splits `random` into its first `N` bytes and the remaining bytes.
-pub(crate) fn split<const N: usize>(random: &[u8]) -> ([u8; N], &[u8]) {
+pub(crate) fn split_random<const N: usize>(random: &[u8]) -> ([u8; N], &[u8]) {
     let (first, rest) = random.split_first_chunk().expect("enough randomness was drawn");
     (*first, rest)
 }

@@ -42,12 +42,12 @@ impl Tenant {
         let jti = validate_id("jti", jti)?;
         let client = validate_id("client", client)?;
 
-        if expires_at.is_some_and(|end| end < TIMESTAMP_MIN) {
-            static LOGGED: Once = Once::new();
+        if expires_at.is_some_and(|expiry| expiry < TIMESTAMP_MIN) {
+            static WARN_ONCE: Once = Once::new();
             let problem = "is before 2001: give milliseconds".to_owned();
-            self.fail_if_strict(Error::violation("expires_at", problem), &LOGGED)?;
+            self.fail_if_strict(Error::violation("expires_at", problem), &WARN_ONCE)?;
         }
-        let expires_at = expires_at.filter(|end| *end >= TIMESTAMP_MIN);
+        let expires_at = expires_at.filter(|expiry| *expiry >= TIMESTAMP_MIN);
 
         let revoke = RevokeAccessToken { jti, client, expires_at };
         into_revoked(self.mutate(self.header(None)?, &revoke, deadline).await?)
@@ -113,13 +113,14 @@ impl Tenant {
             return Err(Error::violation("tokens", format!("has {len} entries: give 1 to {max}")));
         }
 
-        let owned = tokens
+        let validated_claims = tokens
             .iter()
             .enumerate()
             .map(|(index, claims)| validate_claims(&format!("tokens[{index}]"), claims));
-        let owned = owned.collect::<Result<Vec<_>, _>>()?;
+        let validated_claims = validated_claims.collect::<Result<Vec<_>, _>>()?;
 
-        let read = read!(self, CheckAccess by check_access(&owned, consistency), deadline)?;
+        let read =
+            read!(self, CheckAccess by check_access(&validated_claims, consistency), deadline)?;
         if read.value.len() != tokens.len() {
             return Err(Error::protocol("the numbers of results and access tokens differ"));
         }
@@ -141,7 +142,7 @@ impl Tenant {
 
 fn validate_claims(field: &str, claims: &Claims<'_>) -> Result<AccessClaims, Error> {
     let mut validator = Validator::default();
-    let owned = AccessClaims {
+    let validated_claims = AccessClaims {
         jti: claims.jti.and_then(|id| validator.id("jti", id)),
         subject: claims.subject.and_then(|id| validator.id("subject", id)),
         client: claims.client.and_then(|id| validator.id("client", id)),
@@ -151,5 +152,5 @@ fn validate_claims(field: &str, claims: &Claims<'_>) -> Result<AccessClaims, Err
         position: claims.position,
         issued_at: claims.issued_at,
     };
-    validator.finish().map(|()| owned).map_err(|error| error.with_field_prefix(field))
+    validator.finish().map(|()| validated_claims).map_err(|error| error.with_field_prefix(field))
 }

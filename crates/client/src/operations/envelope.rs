@@ -117,15 +117,15 @@ fn open(
         return Err(RecordSealError::Version { version: *version });
     }
 
-    let wraps = usize::from(*count) * WRAP_BYTES;
-    let (wraps, value) = rest.split_at_checked(wraps).ok_or(length_error)?;
+    let wrapped_keys_len = usize::from(*count) * WRAP_BYTES;
+    let (wrapped_keys, value) = rest.split_at_checked(wrapped_keys_len).ok_or(length_error)?;
     if value.len() < NONCE_BYTES + TAG_BYTES {
         return Err(length_error);
     }
 
     // The wrapped keys are not labelled, so try the secret on each of them.
     let wrapper = key_wrapper(secret, context);
-    let data_key = wraps.chunks_exact(WRAP_BYTES).find_map(|wrap| wrapper.open(wrap));
+    let data_key = wrapped_keys.chunks_exact(WRAP_BYTES).find_map(|wrap| wrapper.open(wrap));
     let data_key = data_key.and_then(|key| Some(Zeroizing::new(*key.first_chunk()?)));
     let data_key = data_key.ok_or(RecordSealError::Authentication)?;
 
@@ -191,7 +191,7 @@ mod tests {
         [RecordSecret::new("device code"), RecordSecret::peppered(&pepper, "WDJB-MJHT")]
     }
 
-    fn sealed() -> Bytes {
+    fn sealed_sample() -> Bytes {
         seal(&record_context("acme", "device", "d"), b"grant", &openers(), &[5; 32 + 3 * 24])
     }
 
@@ -199,18 +199,24 @@ mod tests {
     fn only_listed_secrets_open_a_value() {
         let aad = record_context("acme", "device", "d");
         for opener in &openers() {
-            assert_eq!(open(&aad, &sealed(), opener).unwrap()[..], b"grant"[..]);
+            assert_eq!(open(&aad, &sealed_sample(), opener).unwrap()[..], b"grant"[..]);
         }
 
-        let bare = RecordSecret::new("WDJB-MJHT");
+        let unpeppered = RecordSecret::new("WDJB-MJHT");
         let other_pepper = Pepper::new([8; 16]).unwrap();
         let other = RecordSecret::peppered(&other_pepper, "WDJB-MJHT");
-        for wrong in [bare, other, RecordSecret::new("device cod")] {
-            assert_eq!(open(&aad, &sealed(), &wrong), Err(RecordSealError::Authentication));
+        for wrong_secret in [unpeppered, other, RecordSecret::new("device cod")] {
+            assert_eq!(
+                open(&aad, &sealed_sample(), &wrong_secret),
+                Err(RecordSealError::Authentication)
+            );
         }
 
-        assert!(!sealed().windows(5).any(|part| part == b"grant"), "the plaintext is visible");
-        assert_eq!(sealed().len(), 5 + 42 + 2 * WRAP_BYTES);
+        assert!(
+            !sealed_sample().windows(5).any(|part| part == b"grant"),
+            "the plaintext is visible"
+        );
+        assert_eq!(sealed_sample().len(), 5 + 42 + 2 * WRAP_BYTES);
     }
 
     #[test]
@@ -222,7 +228,7 @@ mod tests {
             record_context("acme", "device", "e"),
             record_context("acm", "edevice", "d"),
         ] {
-            assert_eq!(open(&aad, &sealed(), &opener), Err(RecordSealError::Authentication));
+            assert_eq!(open(&aad, &sealed_sample(), &opener), Err(RecordSealError::Authentication));
         }
     }
 
@@ -230,11 +236,11 @@ mod tests {
     fn bit_flips_and_truncation_are_detected() {
         let aad = record_context("acme", "device", "d");
         let [opener, _] = openers();
-        let sealed = sealed();
+        let sealed = sealed_sample();
 
         // Skip the second opener's wrapped key, because the first opener doesn't authenticate it.
-        let others = (2 + WRAP_BYTES) * 8..(2 + 2 * WRAP_BYTES) * 8;
-        for bit in (0..sealed.len() * 8).filter(|bit| !others.contains(bit)) {
+        let second_key_bits = (2 + WRAP_BYTES) * 8..(2 + 2 * WRAP_BYTES) * 8;
+        for bit in (0..sealed.len() * 8).filter(|bit| !second_key_bits.contains(bit)) {
             let mut bytes = sealed.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(open(&aad, &bytes, &opener).is_err(), "bit {bit}");
@@ -257,8 +263,8 @@ mod tests {
     #[test]
     fn seal_matches_the_documented_test_vector() {
         let page = include_str!("../../../../docs/reference/records.md");
-        let (_, from) = page.split_once("<!-- envelope vector -->").unwrap();
-        let block = from.split("```").nth(1).unwrap();
+        let (_, after_marker) = page.split_once("<!-- envelope vector -->").unwrap();
+        let block = after_marker.split("```").nth(1).unwrap();
         let hex: String = block.split_whitespace().collect();
 
         let aad = record_context("acme", "device", "device code");

@@ -16,7 +16,9 @@ use zeroize::Zeroizing;
 
 use crate::answer::{Read, Revoked, Rotation, Updated, Validation};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, into_position, into_revoked, into_updated, read, split};
+use crate::client::tenant::{
+    Tenant, into_position, into_revoked, into_updated, read, split_random,
+};
 use crate::error::Error;
 use crate::id::{IntoId, validate_id};
 use crate::operations::families::types::{Check, FamilyUpdate, NewFamily, RotateContext};
@@ -51,13 +53,13 @@ impl Tenant {
         // The random bytes are the first token's secret, followed by the 16-byte family id.
         let mut random = Zeroizing::new([0; SECRET_BYTES + 16]);
         match &self.repeatable_write {
-            Some(write) => random.copy_from_slice(&write.family[..]),
+            Some(write) => random.copy_from_slice(&write.family_secret_and_id[..]),
             None => self.client.fill_random(&mut random[..])?,
         }
 
         let (secret, random) = split_secret(&random[..]);
         // `false` selects native rather than opaque tokens.
-        let create = new.into_command(FamilyId(split(random).0), secret.digest(), false)?;
+        let create = new.into_command(FamilyId(split_random(random).0), secret.digest(), false)?;
         Ok((create, secret))
     }
 
@@ -92,16 +94,16 @@ impl Tenant {
         }
 
         let native = token.native();
-        let sealing = self.seal_context(native, &client);
+        let seal_context = self.seal_context(native, &client);
 
         // The random bytes are the successor's secret, the seal's nonce, and a 16-byte request id.
         let mut random = Zeroizing::new([0; SECRET_BYTES + NONCE_BYTES + 16]);
         self.client.fill_random(&mut random[..])?;
         let (successor, random) = split_secret(&random[..]);
-        let (nonce, random) = split(random);
-        let seal = seal::seal(&native.secret, sealing, &successor, &nonce);
+        let (nonce, random) = split_random(random);
+        let seal = seal::seal(&native.secret, seal_context, &successor, &nonce);
         let request =
-            self.preset_request_id(context.request)?.unwrap_or(RequestId(split(random).0));
+            self.preset_request_id(context.request)?.unwrap_or(RequestId(split_random(random).0));
 
         let (presented, mac) = native.presented();
         let rotate = Rotate {
@@ -131,7 +133,7 @@ impl Tenant {
         let WriteOutcome { position, outcome } = response;
         let NativeRotationParts { token, client, successor } = parts;
         let native = token.native();
-        let sealing = self.seal_context(native, &client);
+        let seal_context = self.seal_context(native, &client);
 
         let issued = |secret: Secret, issued: &answer::IssuedTokenParts| {
             if (issued.family, issued.generation) != (native.family, native.generation.next()) {
@@ -143,11 +145,11 @@ impl Tenant {
         Ok(match outcome {
             Ok(rotate::Rotated::Rotated(token)) => Rotation::Rotated(issued(successor, &token)?),
             Ok(rotate::Rotated::Replayed { token, seal }) => {
-                let opened = seal::open(&native.secret, sealing, &seal)?;
+                let stored_successor = seal::open(&native.secret, seal_context, &seal)?;
                 // If the sealed successor is the one that this call generated, an earlier attempt
                 // of this call rotated the token. Report that as a rotation, not as a replay.
-                let is_own_successor = opened == successor;
-                let issued = issued(opened, &token)?;
+                let is_own_successor = stored_successor == successor;
+                let issued = issued(stored_successor, &token)?;
                 if is_own_successor {
                     Rotation::Rotated(issued)
                 } else {
@@ -174,7 +176,7 @@ impl Tenant {
         check: Check,
         deadline: impl Into<Deadline>,
     ) -> Result<Validation, Error> {
-        check.checks.finish()?;
+        check.validator.finish()?;
 
         let (token, mac) = token.to_presented();
         let token = || encode::presented(&token, mac.as_ref());
@@ -288,6 +290,6 @@ pub(crate) struct NativeRotationParts {
 
 /// Splits `random` into a token secret and the remaining bytes.
 fn split_secret(random: &[u8]) -> (Secret, &[u8]) {
-    let (bytes, rest) = split::<SECRET_BYTES>(random);
+    let (bytes, rest) = split_random::<SECRET_BYTES>(random);
     (Secret::new(bytes), rest)
 }

@@ -17,7 +17,7 @@ use crate::id::IntoId;
 /// unless [`Families::include_dead`] is set.
 #[derive(Debug, Clone)]
 pub struct Families {
-    checks: Validator,
+    validator: Validator,
     query: FamilyQuery,
     page_size: u32,
     consistency: Consistency,
@@ -26,7 +26,7 @@ pub struct Families {
 impl Families {
     fn new() -> Self {
         Self {
-            checks: Validator::default(),
+            validator: Validator::default(),
             query: FamilyQuery::default(),
             page_size: PAGE_SIZE_DEFAULT,
             consistency: Consistency::Linearizable,
@@ -62,23 +62,23 @@ impl Families {
 setters!(self: Families {
     /// Matches only families that belong to this grant.
     pub fn grant(grant: impl IntoId<GrantId>) =>
-        self.query.grant = self.checks.id("filter.grant", grant);
+        self.query.grant = self.validator.id("filter.grant", grant);
 
     /// Matches only families of this subject.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
-        self.query.subject = self.checks.id("filter.subject", subject);
+        self.query.subject = self.validator.id("filter.subject", subject);
 
     /// Matches only families of this client.
     pub fn client(client: impl IntoId<ClientId>) =>
-        self.query.client = self.checks.id("filter.client", client);
+        self.query.client = self.validator.id("filter.client", client);
 
     /// Matches only families on this device.
     pub fn device(device: impl IntoId<DeviceId>) =>
-        self.query.device = self.checks.id("filter.device", device);
+        self.query.device = self.validator.id("filter.device", device);
 
     /// Matches only families that are bound to this session.
     pub fn session(session: impl IntoId<SessionId>) =>
-        self.query.session = self.checks.id("filter.session", session);
+        self.query.session = self.validator.id("filter.session", session);
 
     /// Also matches revoked, expired and suspended families. The cluster reports an ended family,
     /// and the reason why it ended, for 24 hours.
@@ -132,7 +132,7 @@ impl Tenant {
         page: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<FamilyPage>, Error> {
-        families.checks.finish()?;
+        families.validator.finish()?;
         let page = page.unwrap_or_default();
         if families.page_size == 0 {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 families"));
@@ -158,7 +158,7 @@ impl Tenant {
         families: &Families,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<FamilyCount>, Error> {
-        families.checks.finish()?;
+        families.validator.finish()?;
         let Families { query, consistency, .. } = families;
         let count = read!(self, CountFamilies by count_families(query, *consistency), deadline)?;
         Ok(count.map(|Count { families, at_least }| FamilyCount { families, at_least }))

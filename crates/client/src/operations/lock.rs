@@ -32,12 +32,12 @@ const LEASE_TTL_DEFAULT: Duration = Duration::from_secs(15);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
 /// If acquiring a lock took longer than the lease's TTL divided by this number, the client renews
 /// the lease before returning it.
-const STALE_GRANT_DIVISOR: u32 = 10;
+const SLOW_ACQUISITION_DIVISOR: u32 = 10;
 
 /// A request for a lock.
 #[derive(Debug, Clone)]
 pub struct NewLease {
-    checks: Validator,
+    validator: Validator,
     pub(crate) lock: LockName,
     holder: Option<HolderId>,
     ttl: Duration,
@@ -47,9 +47,9 @@ pub struct NewLease {
 impl NewLease {
     /// Creates a request for the lock named `lock`. You can choose any name of 1 to 256 bytes.
     pub fn new(lock: impl IntoId<LockName>) -> Self {
-        let mut checks = Validator::default();
-        let lock = checks.required("lock", lock);
-        Self { checks, lock, holder: None, ttl: LEASE_TTL_DEFAULT, wait: Duration::ZERO }
+        let mut validator = Validator::default();
+        let lock = validator.required("lock", lock);
+        Self { validator, lock, holder: None, ttl: LEASE_TTL_DEFAULT, wait: Duration::ZERO }
     }
 }
 
@@ -57,7 +57,8 @@ setters!(self: NewLease {
     /// Sets the holder's name, such as a host name and a process id. Other callers see this name
     /// when they read the lock. The default is random. Locks are not reentrant, even for requests
     /// with the same holder name.
-    pub fn holder(holder: impl IntoId<HolderId>) => self.holder = self.checks.id("holder", holder);
+    pub fn holder(holder: impl IntoId<HolderId>) =>
+        self.holder = self.validator.id("holder", holder);
 
     /// Sets how long the lease lasts if it isn't renewed, 100 ms to 1 h. That is how long the lock
     /// stays taken after its holder has crashed. Default 15 s.
@@ -105,14 +106,14 @@ pub enum Awaited {
 /// A drop guard that withdraws an acquisition if its call is cancelled.
 struct WithdrawGuard {
     /// The acquisition to withdraw. `None` once its outcome is known.
-    armed: Option<(Tenant, LockName, RequestId)>,
+    pending_acquisition: Option<(Tenant, LockName, RequestId)>,
 }
 
 impl Drop for WithdrawGuard {
     /// Withdraws the acquisition in the background. If that fails, the queued request eventually
     /// times out, or its lease expires.
     fn drop(&mut self) {
-        let Some((tenant, lock, acquire)) = self.armed.take() else { return };
+        let Some((tenant, lock, acquire)) = self.pending_acquisition.take() else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(async move {
             if let Err(error) = tenant.withdraw(lock, acquire).await {
@@ -138,7 +139,7 @@ impl Tenant {
         new: NewLease,
         deadline: impl Into<Deadline>,
     ) -> Result<Acquisition, Error> {
-        new.checks.finish()?;
+        new.validator.finish()?;
         let lock = new.lock;
         let holder = match new.holder {
             Some(holder) => holder,
@@ -176,7 +177,8 @@ impl Tenant {
 
             // The local deadline counts from `sent_at`. After a wait or a slow response, much of
             // that time may be used up, so renew the lease before returning it.
-            let needs_renewal = granted.waited || sent_at.elapsed() > ttl / STALE_GRANT_DIVISOR;
+            let needs_renewal =
+                granted.waited || sent_at.elapsed() > ttl / SLOW_ACQUISITION_DIVISOR;
             if !needs_renewal || lease.renew(deadline).await? {
                 lease.start_renewing();
                 return Ok(Acquisition::Granted(lease));
@@ -194,8 +196,8 @@ impl Tenant {
         deadline: Deadline,
     ) -> Result<WriteOutcome<jeton_types::reply::Granted>, Error> {
         let name = self.request_name(None)?;
-        let armed = Some((self.clone(), acquire.lock.clone(), name.id));
-        let mut withdrawal = WithdrawGuard { armed };
+        let pending_acquisition = Some((self.clone(), acquire.lock.clone(), name.id));
+        let mut withdrawal = WithdrawGuard { pending_acquisition };
 
         let build_request = Box::new(|| acquire.encode_request(Header::new(self.id(), name)));
         // One attempt covers the whole wait, because a retry would only rejoin the same queue
@@ -208,7 +210,7 @@ impl Tenant {
         // If the outcome is unknown, the request may still be queued or granted. Leave the guard
         // active in that case, so that it withdraws the request.
         if !response.as_ref().is_err_and(Error::outcome_unknown) {
-            withdrawal.armed = None;
+            withdrawal.pending_acquisition = None;
         }
         decode_response::<Acquire>(response?)
     }

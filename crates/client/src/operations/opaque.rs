@@ -265,8 +265,10 @@ impl Tenant {
         new: NewFamily,
         first: OpaqueDigest,
     ) -> Result<CreateFamily, Error> {
-        let preset_id =
-            self.repeatable_write.as_ref().and_then(|write| write.family.last_chunk().copied());
+        let preset_id = self
+            .repeatable_write
+            .as_ref()
+            .and_then(|write| write.family_secret_and_id.last_chunk().copied());
         let id: [u8; 16] = preset_id.map_or_else(|| self.client.random(), Ok)?;
         // `true` selects opaque rather than native tokens.
         new.into_command(FamilyId(id), first.0, true)
@@ -341,13 +343,14 @@ impl Tenant {
                 return Err(Error::protocol("the node adopted a successor without a request"));
             }
             Ok(rotate::Rotated::Replayed { token: metadata, seal }) => {
-                let opened = seal::open_text(self.text_seal_context(token, client), &seal)?;
-                let opened = OpaqueToken::new(&opened).map_err(Error::protocol)?;
+                let successor_text = seal::open_text(self.text_seal_context(token, client), &seal)?;
+                let stored_successor =
+                    OpaqueToken::new(&successor_text).map_err(Error::protocol)?;
 
                 // If the sealed successor is the one that this call sent, an earlier attempt of
                 // this call rotated the token. Report that as a rotation, not as a replay.
-                let is_own_successor = opened == *successor;
-                let issued = issued(&opened, &metadata)?;
+                let is_own_successor = stored_successor == *successor;
+                let issued = issued(&stored_successor, &metadata)?;
                 if is_own_successor {
                     OpaqueRotation::Rotated(issued)
                 } else {

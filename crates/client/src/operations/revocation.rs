@@ -44,7 +44,7 @@ impl OverwriteFlag {
 /// number of matches.
 #[derive(Debug, Clone)]
 pub struct Cut {
-    checks: Validator,
+    validator: Validator,
     pub(crate) revoke: RevokeWhere,
     grant: Option<GrantId>,
     replaced: OverwriteFlag,
@@ -53,9 +53,9 @@ pub struct Cut {
 
 impl Cut {
     fn new() -> Self {
-        let checks = Validator::default();
+        let validator = Validator::default();
         let revoke = RevokeWhere::default();
-        Self { checks, revoke, grant: None, replaced: OverwriteFlag(false), request: None }
+        Self { validator, revoke, grant: None, replaced: OverwriteFlag(false), request: None }
     }
 
     /// Selects everything that belongs to a subject, to log the user out everywhere.
@@ -82,7 +82,7 @@ impl Cut {
     /// exceptions.
     pub fn of_grant(grant: impl IntoId<GrantId>) -> Self {
         let mut cut = Self::new();
-        cut.grant = cut.checks.id("grant", grant);
+        cut.grant = cut.validator.id("grant", grant);
         cut
     }
 
@@ -104,8 +104,8 @@ impl Cut {
 
     /// Validates the criteria. Likely mistakes are errors only if `tenant` is strict.
     fn check(&self, tenant: &Tenant) -> Result<(), Error> {
-        static LOGGED: Once = Once::new();
-        self.checks.finish()?;
+        static WARN_ONCE: Once = Once::new();
+        self.validator.finish()?;
         if self.revoke.all_users && self.revoke.matching.names_any() {
             let problem = "can't be combined with criteria";
             return Err(Error::violation("all_users", problem.to_owned()));
@@ -116,7 +116,7 @@ impl Cut {
             Some(before) if before < TIMESTAMP_MIN => "has a time before 2001: give milliseconds",
             _ => return Ok(()),
         };
-        tenant.fail_if_strict(Error::violation("cut", problem.to_owned()), &LOGGED)
+        tenant.fail_if_strict(Error::violation("cut", problem.to_owned()), &WARN_ONCE)
     }
 
     /// Replaces the error that an old node returns because it doesn't support `all_users`. That
@@ -147,19 +147,19 @@ impl Cut {
 setters!(self: Cut {
     /// Restricts the revocation to this subject.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
-        self.replaced.set(&mut self.revoke.matching.subject, self.checks.id("subject", subject));
+        self.replaced.set(&mut self.revoke.matching.subject, self.validator.id("subject", subject));
 
     /// Restricts the revocation to this OAuth client.
     pub fn client(client: impl IntoId<ClientId>) =>
-        self.replaced.set(&mut self.revoke.matching.client, self.checks.id("client", client));
+        self.replaced.set(&mut self.revoke.matching.client, self.validator.id("client", client));
 
     /// Restricts the revocation to this device.
     pub fn device(device: impl IntoId<DeviceId>) =>
-        self.replaced.set(&mut self.revoke.matching.device, self.checks.id("device", device));
+        self.replaced.set(&mut self.revoke.matching.device, self.validator.id("device", device));
 
     /// Restricts the revocation to this session, and everything bound to it.
     pub fn session(session: impl IntoId<SessionId>) =>
-        self.replaced.set(&mut self.revoke.matching.session, self.checks.id("session", session));
+        self.replaced.set(&mut self.revoke.matching.session, self.validator.id("session", session));
 
     /// Restricts the revocation to objects created before this time, which must not be in the
     /// future.
@@ -173,7 +173,7 @@ setters!(self: Cut {
 
     /// Exempts an active session, and everything that is bound to it, from the revocation.
     pub fn except_session(session: impl IntoId<SessionId>) =>
-        self.revoke.except.sessions.extend(self.checks.id("except_sessions", session));
+        self.revoke.except.sessions.extend(self.validator.id("except_sessions", session));
 
     /// Sets the reason for the revocation, at most 256 bytes. It appears in events and refusals.
     pub fn reason(reason: &str) => self.revoke.reason = Some(reason.into());
@@ -182,7 +182,7 @@ setters!(self: Cut {
     /// empty, because an empty value would match every region.
     pub fn region(region: &str) => {
         if region.is_empty() {
-            self.checks.0.push(Violation::new("region", "is empty: name one, or leave it out"));
+            self.validator.0.push(Violation::new("region", "is empty: name one, or leave it out"));
         }
         self.replaced.set(&mut self.revoke.matching.region, Some(region.into()));
     };
@@ -192,7 +192,7 @@ setters!(self: Cut {
     pub fn ip(range: &str) => {
         match range.parse::<IpRange>() {
             Ok(range) => self.replaced.set(&mut self.revoke.matching.ip, Some(range)),
-            Err(error) => self.checks.0.push(Violation::new("ip", error.to_string())),
+            Err(error) => self.validator.0.push(Violation::new("ip", error.to_string())),
         }
     };
 
@@ -333,8 +333,8 @@ impl Tenant {
         let (RevokeWhereResult { revoked, matched }, revocation) =
             into_result(decode_response::<RevokeWhere>(response)?)?;
         let RevokedWhere { predicate, kept } = revoked;
-        let logins = matched.map(MatchCount::from);
-        Ok((RevokedMatching { revocation, predicate, kept, matched: logins }, matched))
+        let login_count = matched.map(MatchCount::from);
+        Ok((RevokedMatching { revocation, predicate, kept, matched: login_count }, matched))
     }
 
     /// Counts the families and sessions that `cut` matches, without revoking them.
@@ -370,8 +370,8 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await;
         let response = response.map_err(|error| cut.map_old_node_error(error))?;
 
-        let hit = into_value(decode_response::<RevokeWhere>(response)?)?;
-        hit.matched.ok_or_else(|| Error::protocol("the response to a dry run has no count"))
+        let dry_run = into_value(decode_response::<RevokeWhere>(response)?)?;
+        dry_run.matched.ok_or_else(|| Error::protocol("the response to a dry run has no count"))
     }
 
     /// Returns the state of a revocation and the progress of its sweep. `revocation` is the

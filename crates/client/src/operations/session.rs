@@ -24,7 +24,7 @@ use crate::id::{IntoId, validate_id};
 /// A session to create.
 #[derive(Debug, Clone)]
 pub struct NewSession {
-    checks: Validator,
+    validator: Validator,
     create: CreateSession,
     pub(crate) request: Option<RequestId>,
 }
@@ -34,10 +34,10 @@ impl NewSession {
     /// (`sid`), which must be unguessable. The id can't be reused until one day after the session's
     /// absolute expiry.
     pub fn new(session: impl IntoId<SessionId>, subject: impl IntoId<SubjectId>) -> Self {
-        let mut checks = Validator::default();
+        let mut validator = Validator::default();
         let create = CreateSession {
-            session: checks.required("session", session),
-            subject: checks.required("subject", subject),
+            session: validator.required("session", session),
+            subject: validator.required("subject", subject),
             device: None,
             attributes: Vec::new(),
             payload: Bytes::new(),
@@ -46,18 +46,18 @@ impl NewSession {
             authenticated_at: None,
             proof: None,
         };
-        Self { checks, create, request: None }
+        Self { validator, create, request: None }
     }
 
     pub(crate) fn into_command(self) -> Result<CreateSession, Error> {
-        self.checks.finish().map(|()| self.create)
+        self.validator.finish().map(|()| self.create)
     }
 }
 
 setters!(self: NewSession {
     /// Sets the device that the user signed in on.
     pub fn device(device: impl IntoId<DeviceId>) =>
-        self.create.device = self.checks.id("device", device);
+        self.create.device = self.validator.id("device", device);
 
     /// Sets the absolute lifetime. The tenant's maximum for families is both the default and the
     /// upper limit.
@@ -195,7 +195,7 @@ pub type SessionOver = SessionEnded;
 /// [`Sessions::include_ended`] is set.
 #[derive(Debug, Clone)]
 pub struct Sessions {
-    checks: Validator,
+    validator: Validator,
     subject: SubjectId,
     ended: bool,
     page_size: u32,
@@ -205,11 +205,11 @@ pub struct Sessions {
 impl Sessions {
     /// Creates a query for the sessions of a subject.
     pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
-        let mut checks = Validator::default();
-        let subject = checks.required("subject", subject);
+        let mut validator = Validator::default();
+        let subject = validator.required("subject", subject);
         let ended = false;
         let page_size = PAGE_SIZE_DEFAULT;
-        Self { checks, subject, ended, page_size, consistency: Consistency::Linearizable }
+        Self { validator, subject, ended, page_size, consistency: Consistency::Linearizable }
     }
 }
 
@@ -304,7 +304,7 @@ impl Tenant {
         cursor: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<Page<SessionView>>, Error> {
-        sessions.checks.finish()?;
+        sessions.validator.finish()?;
         if sessions.page_size == 0 {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 sessions"));
         }

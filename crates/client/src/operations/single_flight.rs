@@ -130,10 +130,10 @@ impl Tenant {
         deadline: impl Into<Deadline>,
         work: impl AsyncFnOnce(&Lease) -> Result<Vec<u8>, E>,
     ) -> Result<Landed, FlightError<E>> {
-        static LOGGED: Once = Once::new();
+        static WARN_ONCE: Once = Once::new();
         if flight.secret.len() < SECRET_BYTES_MIN {
             let problem = format!("is too short: give at least {SECRET_BYTES_MIN} random bytes");
-            self.fail_if_strict(Error::violation("secret", problem), &LOGGED)?;
+            self.fail_if_strict(Error::violation("secret", problem), &WARN_ONCE)?;
         }
 
         let lock = &flight.lease.lock;
@@ -190,9 +190,9 @@ impl Tenant {
         let sealed = flight.sealer(self.id(), fence).seal_versioned(VERSION, &nonce, &output);
 
         // Publish in a separate task, which continues if this call stops waiting for it.
-        let publishing = tokio::spawn(self.clone().publish(lease, sealed, flight.result_ttl));
+        let publish_task = tokio::spawn(self.clone().publish(lease, sealed, flight.result_ttl));
         let publish_deadline = deadline.at().max(Instant::now() + PUBLISH_WAIT_MIN);
-        if let Ok(Ok(Err(error))) = timeout_at(publish_deadline, publishing).await {
+        if let Ok(Ok(Err(error))) = timeout_at(publish_deadline, publish_task).await {
             return Err(error.into());
         }
 
@@ -245,18 +245,21 @@ mod tests {
         assert_eq!(sealed.len(), b"result".len() + OVERHEAD_BYTES);
         assert_eq!(&matching.open_versioned(VERSION, .., &sealed).unwrap()[..], b"result");
 
-        let others = [
+        let mismatches = [
             sealer("secreT", "acme", "refresh", 7).open_versioned(VERSION, .., &sealed),
             sealer("secret", "acm", "erefresh", 7).open_versioned(VERSION, .., &sealed),
             sealer("secret", "acme", "refres", 7).open_versioned(VERSION, .., &sealed),
             sealer("secret", "acme", "refresh", 8).open_versioned(VERSION, .., &sealed),
             matching.open_versioned(VERSION, .., &[&sealed[..], &[0]].concat()),
         ];
-        assert!(others.iter().all(|other| *other == Err(SealError::Authentication)), "{others:?}");
+        assert!(
+            mismatches.iter().all(|other| *other == Err(SealError::Authentication)),
+            "{mismatches:?}"
+        );
 
-        let newer = [&[2][..], &sealed[1..]].concat();
+        let newer_version = [&[2][..], &sealed[1..]].concat();
         assert_eq!(
-            matching.open_versioned(VERSION, .., &newer),
+            matching.open_versioned(VERSION, .., &newer_version),
             Err(SealError::Version { version: 2 })
         );
 

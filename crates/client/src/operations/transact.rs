@@ -192,7 +192,7 @@ impl Transaction {
     /// errors](Error#common-errors). A refused step is not an error: see [`Transacted`].
     pub async fn send(self, deadline: impl Into<Deadline>) -> Result<Transacted, Error> {
         let Self { tenant, compare, then, otherwise, request } = self;
-        let name = tenant.request_name(request)?;
+        let request_name = tenant.request_name(request)?;
 
         // Report invalid conditions and steps with their path, such as `then[1].kind`.
         let compare = compare.into_iter().enumerate();
@@ -218,7 +218,7 @@ impl Transaction {
         }
 
         let macs: Vec<_> = then.iter().chain(&otherwise).map(|step| step.mac).collect();
-        let header = Header::new(tenant.id(), name).part_macs(&macs);
+        let header = Header::new(tenant.id(), request_name).part_macs(&macs);
         let (result, position) = into_result(tenant.mutate(header, &command, deadline).await?)?;
 
         // Decode the responses with the secrets of the branch that ran.

@@ -49,7 +49,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The timeout for a whole snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of unacknowledged heartbeats. At this limit, the watcher sends no more.
-const PENDING_PROBES_MAX: usize = 32;
+const PENDING_HEARTBEATS_MAX: usize = 32;
 
 /// The starting point of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,9 +122,9 @@ struct OpenStream {
     responses: Streaming<v1::WatchResponse>,
     /// The unacknowledged heartbeats, oldest first. Each entry has the nonce, the send time on
     /// tokio's clock, and the send time on [`crate::Config::clock`].
-    pending_probes: VecDeque<(u64, Instant, Duration)>,
+    pending_heartbeats: VecDeque<(u64, Instant, Duration)>,
     nonce: u64,
-    probe_at: Instant,
+    next_heartbeat_at: Instant,
     /// When the node last sent anything.
     last_message_at: Instant,
 }
@@ -235,14 +235,14 @@ impl Watcher {
             [reason::COMPACTED, reason::WRONG_CLUSTER].contains(&&*failure.reason);
 
         let node = self.tenant.client.config().with_actual_scheme(&self.uri);
-        let why = format!("{node}: {}", failure.message);
-        tracing::debug!(?why, "the watch moves to another node");
+        let error_text = format!("{node}: {}", failure.message);
+        tracing::debug!(why = ?error_text, "the watch moves to another node");
         let now = Instant::now();
         if now >= *self.warn_at.get_or_insert(now + WARNING_DELAY) {
-            tracing::warn!(?why, "no node can be watched for revocations: retrying");
+            tracing::warn!(why = ?error_text, "no node can be watched for revocations: retrying");
             self.warn_at = Some(now + WARNING_INTERVAL);
         }
-        self.last_error = Some(why);
+        self.last_error = Some(error_text);
 
         let rounds = self.failures / router.hints.endpoints().len() as u32;
         self.failures = self.failures.saturating_add(1);
@@ -318,7 +318,7 @@ impl Watcher {
         client: &mut WatchServiceClient<KeyedChannel>,
     ) -> Result<OpenStream, Status> {
         // The channel has capacity for the start request and all pending heartbeats.
-        let (requests, queued) = mpsc::channel(PENDING_PROBES_MAX + 1);
+        let (requests, queued) = mpsc::channel(PENDING_HEARTBEATS_MAX + 1);
         let tenant = self.tenant.tenant.as_str().to_owned();
         let from = self.place.as_ref().map(wire::encode_cursor);
         let start = v1::watch_request::Request::Start(v1::WatchStart { tenant, from });
@@ -326,20 +326,20 @@ impl Watcher {
         let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
 
         let mut responses = client.watch(ReceiverStream::new(queued)).await?.into_inner();
-        let first = responses.message().await?.and_then(|message| message.response);
-        let Some(Response::Started(place)) = first else {
+        let first_response = responses.message().await?.and_then(|message| message.response);
+        let Some(Response::Started(place)) = first_response else {
             return Err(Status::internal("the stream's first message is not a start cursor"));
         };
         self.place = Some(wire::decode_cursor("started", &place).map_err(protocol_error)?);
 
         let now = Instant::now();
-        let pending_probes = VecDeque::new();
+        let pending_heartbeats = VecDeque::new();
         Ok(OpenStream {
             requests,
             responses,
-            pending_probes,
+            pending_heartbeats,
             nonce: 0,
-            probe_at: now,
+            next_heartbeat_at: now,
             last_message_at: now,
         })
     }
@@ -350,18 +350,19 @@ impl Watcher {
         let probe_interval = self.probe_interval;
         let read_timeout = self.read_timeout;
         let Some(stream) = self.stream.as_mut() else { return Ok(None) };
-        if Instant::now() >= stream.probe_at {
-            stream.probe(probe_interval, (self.tenant.client.config().clock)());
+        if Instant::now() >= stream.next_heartbeat_at {
+            stream.send_heartbeat(probe_interval, (self.tenant.client.config().clock)());
         }
 
         let read_deadline = stream.last_message_at + read_timeout;
         let message = tokio::select! {
             biased;
             message = timeout_at(read_deadline, stream.responses.message()) => message,
-            () = sleep_until(stream.probe_at) => return Ok(None),
+            () = sleep_until(stream.next_heartbeat_at) => return Ok(None),
         };
-        let silent = |_| Status::unavailable(format!("it sent nothing for {read_timeout:?}"));
-        let message = message.map_err(silent)??;
+        let timeout_error =
+            |_| Status::unavailable(format!("it sent nothing for {read_timeout:?}"));
+        let message = message.map_err(timeout_error)??;
 
         match message.ok_or_else(|| Status::unavailable("it ended the stream"))?.response {
             Some(Response::Event(event)) => {
@@ -377,11 +378,12 @@ impl Watcher {
                 let place = wire::decode_cursor("echo.at", &place).map_err(protocol_error)?;
                 self.place = Some(place);
 
-                let Some((_, sent, clock)) = stream.acknowledge_probe(echo.nonce) else {
+                let Some((_, sent, sent_clock_time)) = stream.acknowledge_heartbeat(echo.nonce)
+                else {
                     return Ok(None);
                 };
 
-                self.confirmed_at = clock;
+                self.confirmed_at = sent_clock_time;
                 self.is_incomplete = echo.incomplete;
                 self.formed_at = UnixMs(echo.formed_unix_ms);
                 self.horizon = Horizon {
@@ -401,26 +403,29 @@ fn protocol_error(violation: Violation) -> Status {
 
 impl OpenStream {
     /// Sends a heartbeat, unless too many are unacknowledged, and schedules the next one.
-    fn probe(&mut self, interval: Duration, clock: Duration) {
+    fn send_heartbeat(&mut self, interval: Duration, clock_time: Duration) {
         let now = Instant::now();
-        self.probe_at = now + interval;
-        if self.pending_probes.len() >= PENDING_PROBES_MAX {
+        self.next_heartbeat_at = now + interval;
+        if self.pending_heartbeats.len() >= PENDING_HEARTBEATS_MAX {
             return;
         }
 
         self.nonce += 1;
         let probe = v1::watch_request::Request::Probe(v1::WatchProbe { nonce: self.nonce });
         if self.requests.try_send(v1::WatchRequest { request: Some(probe) }).is_ok() {
-            self.pending_probes.push_back((self.nonce, now, clock));
+            self.pending_heartbeats.push_back((self.nonce, now, clock_time));
         }
     }
 
     /// Removes and returns the pending heartbeat with `nonce`. Also discards all earlier
     /// heartbeats.
-    fn acknowledge_probe(&mut self, nonce: u64) -> Option<(u64, Instant, Duration)> {
+    fn acknowledge_heartbeat(&mut self, nonce: u64) -> Option<(u64, Instant, Duration)> {
         self.last_message_at = Instant::now();
-        let found = self.pending_probes.iter().position(|(sent, ..)| *sent == nonce)?;
-        self.pending_probes.drain(..=found).next_back()
+        let index = self
+            .pending_heartbeats
+            .iter()
+            .position(|(pending_nonce, ..)| *pending_nonce == nonce)?;
+        self.pending_heartbeats.drain(..=index).next_back()
     }
 }
 

@@ -34,7 +34,7 @@ impl Attempt {
 
     /// Writes the operation's age into the request, if the request has a request id. Returns the
     /// milliseconds until the attempt's deadline, at least 1, or `None` if the deadline has passed.
-    pub fn stamp(&self, request: &mut Request, now: Instant) -> Option<u64> {
+    pub fn prepare_request(&self, request: &mut Request, now: Instant) -> Option<u64> {
         if now >= self.deadline {
             return None;
         }

@@ -41,7 +41,7 @@ pub(crate) struct LeaderHints {
     /// The number of configured addresses at the start of [`State::endpoints`].
     configured_count: usize,
     reach: Reach,
-    lifetime: Duration,
+    hint_lifetime: Duration,
     state: Mutex<State>,
 }
 
@@ -75,7 +75,7 @@ impl LeaderHints {
         Self {
             configured_count: config.endpoints.len(),
             reach: config.reach,
-            lifetime: config.hint_lifetime,
+            hint_lifetime: config.hint_lifetime,
             state: Mutex::new(State { endpoints, ..State::default() }),
         }
     }
@@ -84,7 +84,7 @@ impl LeaderHints {
     /// hints to unknown addresses don't cause a status request for every failure.
     pub fn check_hint(&self, uri: &str, now: Instant) -> HintDecision {
         let mut state = self.state.lock();
-        if state.unreachable.get(uri).is_some_and(|failed| now < failed.expires_at) {
+        if state.unreachable.get(uri).is_some_and(|failure| now < failure.expires_at) {
             return HintDecision::Ignore;
         }
         if state.endpoints.iter().any(|known| **known == *uri) {
@@ -123,7 +123,7 @@ impl LeaderHints {
 
     /// Caches the leader's address.
     pub fn set_leader(&self, uri: &Arc<str>, now: Instant) {
-        let expires_at = now + self.lifetime;
+        let expires_at = now + self.hint_lifetime;
         self.state.lock().leader = Some(KnownLeader { uri: Arc::clone(uri), expires_at });
     }
 
@@ -146,16 +146,16 @@ impl LeaderHints {
     pub fn mark_unreachable(&self, uri: &Arc<str>, reason: String, now: Instant) {
         self.clear_leader(uri);
         let mut state = self.state.lock();
-        state.unreachable.retain(|_, failed| now < failed.expires_at);
-        let failed = ConnectFailure { expires_at: now + UNREACHABLE_BACKOFF, reason };
-        state.unreachable.insert(Arc::clone(uri), failed);
+        state.unreachable.retain(|_, failure| now < failure.expires_at);
+        let failure = ConnectFailure { expires_at: now + UNREACHABLE_BACKOFF, reason };
+        state.unreachable.insert(Arc::clone(uri), failure);
     }
 
     /// Returns the latest error from connecting to the leader, if it is recent.
     pub fn unreachable_reason(&self, now: Instant) -> Option<String> {
         let state = self.state.lock();
-        let failed = state.unreachable.iter().filter(|(_, failed)| now < failed.expires_at);
-        let (uri, latest) = failed.max_by_key(|(_, failed)| failed.expires_at)?;
+        let failures = state.unreachable.iter().filter(|(_, failures)| now < failures.expires_at);
+        let (uri, latest) = failures.max_by_key(|(_, failure)| failure.expires_at)?;
         Some(format!("{uri}, the reported leader, can't be reached: {}", latest.reason))
     }
 }

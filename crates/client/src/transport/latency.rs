@@ -38,12 +38,12 @@ impl Latencies {
             self.0.lock().get(uri.as_str()).is_none_or(|entry| entry.1 <= Instant::now())
         };
 
-        let measured = config.endpoints.iter().filter(is_due).map(async |uri| {
+        let measurements = config.endpoints.iter().filter(is_due).map(async |uri| {
             let latency =
                 timeout(config.connect_timeout * SAMPLE_COUNT, measure(uri, config)).await;
             self.record(uri, latency.ok().flatten());
         });
-        join_all(measured).await;
+        join_all(measurements).await;
     }
 
     /// Records an endpoint's latency. `None` marks the endpoint as unavailable.

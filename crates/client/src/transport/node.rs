@@ -92,7 +92,9 @@ impl Node {
                 Err(status) => match handle_rejection(&status) {
                     Ok(closed) => closed,
                     Err(message) => {
-                        return Err(certificate_rejection(uri, config).await.unwrap_or(message));
+                        return Err(diagnose_certificate_rejection(uri, config)
+                            .await
+                            .unwrap_or(message));
                     }
                 },
             }
@@ -175,34 +177,34 @@ async fn requires_tls(uri: &str, config: &Config) -> bool {
         return false;
     }
 
-    let probe = async {
-        let mut port = addresses::connect(host.trim_matches(['[', ']']), port).await?;
-        port.write_all(b"GET / HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").await?;
+    let plaintext_exchange = async {
+        let mut stream = addresses::connect(host.trim_matches(['[', ']']), port).await?;
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").await?;
         let mut response = Vec::new();
-        port.take(1_024).read_to_end(&mut response).await?;
+        stream.take(1_024).read_to_end(&mut response).await?;
         std::io::Result::Ok(response)
     };
 
-    let response = probe.await.unwrap_or_default();
+    let response = plaintext_exchange.await.unwrap_or_default();
     String::from_utf8_lossy(&response).contains(TLS_ONLY_MARKER)
 }
 
 /// Repeats the TLS handshake to learn why the client certificate was rejected. HTTP/2 hides the
 /// reason.
-async fn certificate_rejection(uri: &str, config: &Config) -> Option<String> {
+async fn diagnose_certificate_rejection(uri: &str, config: &Config) -> Option<String> {
     let tls = config.client_tls.clone().filter(|_| config.network.is_none())?;
-    let mut port = Dialer::servers(tls).call(uri.parse().ok()?).await.ok()?.into_inner();
+    let mut stream = Dialer::servers(tls).call(uri.parse().ok()?).await.ok()?.into_inner();
 
     // Close the sending side. A node that accepts the certificate then closes the connection, so
     // the read below doesn't block.
-    let _ = port.shutdown().await;
-    let error = port.read_u8().await.err()?;
+    let _ = stream.shutdown().await;
+    let error = stream.read_u8().await.err()?;
     (error.kind() == std::io::ErrorKind::PermissionDenied).then(|| error.to_string())
 }
 
 /// Passes responses to the inbox until the stream ends, and then closes the pipe.
 async fn read_responses(inbox: Inbox, mut responses: Streaming<PipelineResponse>) {
-    let end = loop {
+    let close_cause = loop {
         match responses.message().await {
             Ok(Some(message)) => inbox.deliver(message),
             Ok(None) => break CloseCause::Broken("the node ended the stream".into()),
@@ -217,7 +219,7 @@ async fn read_responses(inbox: Inbox, mut responses: Streaming<PipelineResponse>
         }
     };
 
-    inbox.close(&end);
+    inbox.close(&close_cause);
 }
 
 /// Connects to the node at `uri`.
@@ -233,9 +235,9 @@ pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, 
         .http2_keep_alive_interval(config.keep_alive)
         .keep_alive_timeout(config.keep_alive);
 
-    let dial = dial(endpoint.uri(), config, key.is_some())?;
-    let connected = endpoint.connect_with_connector(dial).await;
-    let channel = connected.map_err(|error| error_chain(&error))?;
+    let dial = select_dialer(endpoint.uri(), config, key.is_some())?;
+    let connect_result = endpoint.connect_with_connector(dial).await;
+    let channel = connect_result.map_err(|error| error_chain(&error))?;
 
     // A discovered address may now belong to another cluster, so send the expected cluster id.
     let cluster = (!config.has_endpoint(uri)).then(|| Arc::clone(&config.cluster));
@@ -243,7 +245,7 @@ pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, 
 }
 
 /// Returns the connector for a node. Fails if the API key would cross the network unencrypted.
-pub(crate) fn dial(uri: &Uri, config: &Config, with_key: bool) -> Result<Dialer, String> {
+pub(crate) fn select_dialer(uri: &Uri, config: &Config, with_key: bool) -> Result<Dialer, String> {
     if with_key && config.client_tls.is_none() && !is_loopback(uri) {
         return Err(
             "the API key was not sent, since others could read it without TLS: turn on TLS"
@@ -277,14 +279,14 @@ mod tests {
         ] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let uri = format!("http://{}", listener.local_addr().unwrap());
-            let serving = tokio::spawn(async move {
+            let server_task = tokio::spawn(async move {
                 let (mut caller, _) = listener.accept().await.unwrap();
                 caller.read_buf(&mut Vec::with_capacity(256)).await.unwrap();
                 caller.write_all(response.as_bytes()).await.unwrap();
             });
 
             assert_eq!(requires_tls(&uri, &Config::new([&*uri])).await, expected);
-            serving.await.unwrap();
+            server_task.await.unwrap();
         }
     }
 

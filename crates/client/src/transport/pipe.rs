@@ -50,11 +50,11 @@ type PipeResult = Result<Response, CallError>;
 
 /// The client's side of one stream. Dropping it closes the stream.
 pub(crate) struct Pipe {
-    shared: Arc<Shared>,
+    shared: Arc<SharedPipeState>,
 }
 
 /// The state of one stream, shared by callers, outbox and reader.
-struct Shared(Mutex<State>);
+struct SharedPipeState(Mutex<State>);
 
 struct State {
     /// The tag of the next operation. The node repeats an operation's tag in its response.
@@ -95,7 +95,7 @@ impl Pipe {
     /// Creates a pipe with its two halves: the outbox yields the messages to send, and the inbox
     /// delivers received responses.
     pub fn new() -> (Self, Outbox, Inbox) {
-        let shared = Arc::new(Shared(Mutex::new(State {
+        let shared = Arc::new(SharedPipeState(Mutex::new(State {
             next_tag: 1,
             queue: VecDeque::new(),
             slots: HashMap::new(),
@@ -137,7 +137,7 @@ impl Drop for Pipe {
     }
 }
 
-impl Shared {
+impl SharedPipeState {
     /// Queues an operation. Returns a guard for its slot, and the receiver of its result.
     fn submit(
         self: &Arc<Self>,
@@ -160,10 +160,10 @@ impl Shared {
         state.slots.insert(tag, Slot { response_tx: sender, sent_bytes: None });
         state.queue.push_back(OutgoingRequest { tag, request, attempt, traceparent });
 
-        let outbox = state.outbox_waker.take();
+        let waker = state.outbox_waker.take();
         drop(state);
-        if let Some(outbox) = outbox {
-            outbox.wake();
+        if let Some(waker) = waker {
+            waker.wake();
         }
         Ok((SlotGuard { shared: Arc::clone(self), tag }, receiver))
     }
@@ -182,7 +182,7 @@ impl Shared {
         state.close_reason = Some(Arc::clone(&reason));
         state.queue.clear();
         let slots = std::mem::take(&mut state.slots);
-        let outbox = state.outbox_waker.take();
+        let waker = state.outbox_waker.take();
         drop(state);
 
         // The node doesn't report which operation was too large, so assume that it was the largest.
@@ -203,15 +203,15 @@ impl Shared {
             let _ = slot.response_tx.send(Err(error));
         }
 
-        if let Some(outbox) = outbox {
-            outbox.wake();
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 }
 
 /// A guard that frees an operation's slot when the call ends or is cancelled.
 struct SlotGuard {
-    shared: Arc<Shared>,
+    shared: Arc<SharedPipeState>,
     tag: u64,
 }
 
@@ -231,7 +231,7 @@ impl Drop for SlotGuard {
 
 /// The stream of request batches that gRPC sends to the node. It ends when the pipe is closed.
 pub(crate) struct Outbox {
-    shared: Arc<Shared>,
+    shared: Arc<SharedPipeState>,
     should_yield: bool,
 }
 
@@ -277,7 +277,8 @@ impl State {
         while operations.len() < limits::BATCH_COMMANDS_MAX && bytes < limits::BATCH_BYTES_MAX {
             let Some(mut outgoing) = self.queue.pop_front() else { break };
             let Some(slot) = self.slots.get_mut(&outgoing.tag) else { continue };
-            let Some(deadline_ms) = outgoing.attempt.stamp(&mut outgoing.request, now) else {
+            let Some(deadline_ms) = outgoing.attempt.prepare_request(&mut outgoing.request, now)
+            else {
                 // The attempt expired in the queue. The caller's timeout is about to fire.
                 continue;
             };
@@ -308,7 +309,7 @@ impl State {
 /// The receiving half of a pipe, which passes responses to their callers. Dropping it closes the
 /// pipe.
 pub(crate) struct Inbox {
-    shared: Arc<Shared>,
+    shared: Arc<SharedPipeState>,
 }
 
 impl Inbox {

@@ -179,18 +179,20 @@ impl<'a> RetryState<'a> {
     /// Decides whether and how to retry after an error response from the cluster.
     fn evaluate_failure(&mut self, mut failure: Failure, now: Instant) -> RetryDecision {
         self.reached_node = true;
-        let overloaded =
+        let is_overloaded =
             failure.code == Code::ResourceExhausted && failure.reason != reason::RATE_LIMITED;
         let is_transient =
             matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled);
 
-        if !failure.not_executed && (is_transient || overloaded || failure.code == Code::Internal) {
+        if !failure.not_executed
+            && (is_transient || is_overloaded || failure.code == Code::Internal)
+        {
             self.mark_outcome_unknown();
         }
 
         // A rate-limited call is retried only to learn the outcome of an earlier attempt.
-        let limited = failure.reason == reason::RATE_LIMITED;
-        if is_transient || overloaded || (limited && self.outcome_unknown) {
+        let is_rate_limited = failure.reason == reason::RATE_LIMITED;
+        if is_transient || is_overloaded || (is_rate_limited && self.outcome_unknown) {
             let leader = failure.metadata.remove(LEADER).filter(|_| is_transient);
             let fail_over = failure.reason != reason::NOT_LEADER;
 
@@ -223,8 +225,8 @@ impl<'a> RetryState<'a> {
         next: &RetryAction,
         now: Instant,
     ) -> Option<Redirect> {
-        let repeatable = self.policy != RetryPolicy::Never || !self.outcome_unknown;
-        if !repeatable || self.redirects >= REDIRECTS_MAX || now >= self.deadline {
+        let is_safe_to_retry = self.policy != RetryPolicy::Never || !self.outcome_unknown;
+        if !is_safe_to_retry || self.redirects >= REDIRECTS_MAX || now >= self.deadline {
             return None;
         }
 
@@ -251,13 +253,15 @@ impl<'a> RetryState<'a> {
         let delay = self.backoff(min_delay);
         // Skip a last attempt that would have almost no time. It would only time out, and the
         // cluster's previous error is more useful to the caller.
-        let spare = if self.last_server_error.is_some() && !self.outcome_unknown {
+        let min_attempt_time = if self.last_server_error.is_some() && !self.outcome_unknown {
             RETRY_TIME_MIN
         } else {
             Duration::ZERO
         };
-        match now.checked_add(delay + spare) {
-            Some(next) if next < self.deadline => RetryAction::RetryAfter(delay),
+        match now.checked_add(delay + min_attempt_time) {
+            Some(earliest_finish) if earliest_finish < self.deadline => {
+                RetryAction::RetryAfter(delay)
+            }
             _ => RetryAction::Stop(self.final_error(Some(self.with_previous_error(message)))),
         }
     }

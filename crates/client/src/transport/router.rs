@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use super::hints::{HintDecision, LeaderHints};
 use super::latency::Latencies;
 use super::node::Node;
-use crate::config::{Config, Reach, uri};
+use crate::config::{Config, Reach, endpoint_uri};
 use crate::entropy;
 use crate::error::Error;
 
@@ -151,7 +151,7 @@ impl Router {
         from: &Node,
         deadline: Instant,
     ) -> Option<Arc<str>> {
-        let leader: Arc<str> = uri(address).ok()?.into();
+        let leader: Arc<str> = endpoint_uri(address).ok()?.into();
         // A node that redirects to itself may be about to step down. Ignore the hint, so that the
         // retry waits for the normal backoff.
         if leader == from.uri {
@@ -302,23 +302,23 @@ impl Router {
 
         // Configured endpoints determine the expected cluster id. Ignore the status of a discovered
         // node that belongs to another cluster.
-        let cluster = jeton_types::text::hex::encode(&status.cluster_id).parse().ok();
+        let cluster_id = jeton_types::text::hex::encode(&status.cluster_id).parse().ok();
         if self.config.has_endpoint(&node.uri) {
-            *self.config.cluster.write() = cluster;
-        } else if *self.config.cluster.read() != cluster {
+            *self.config.cluster.write() = cluster_id;
+        } else if *self.config.cluster.read() != cluster_id {
             return None;
         }
 
         self.hints.set_members(
-            status.members.iter().filter_map(|member| uri(&member.client_address).ok()),
+            status.members.iter().filter_map(|member| endpoint_uri(&member.client_address).ok()),
         );
         Some(status)
     }
 
     /// Makes the endpoint with the lowest latency the current node, unless the gain is negligible.
     async fn switch_to_nearest(&self) {
-        let is_only = |node: &Arc<Node>| self.config.endpoints == [&*node.uri];
-        if self.usable_current().is_none_or(|node| is_only(&node)) {
+        let is_only_endpoint = |node: &Arc<Node>| self.config.endpoints == [&*node.uri];
+        if self.usable_current().is_none_or(|node| is_only_endpoint(&node)) {
             return;
         }
 

@@ -27,7 +27,7 @@ pub(crate) async fn call(
     mut request: Request,
     attempt: Attempt,
 ) -> Result<Response, CallError> {
-    let Some(timeout_ms) = attempt.stamp(&mut request, Instant::now()) else {
+    let Some(timeout_ms) = attempt.prepare_request(&mut request, Instant::now()) else {
         return Err(CallError::TimedOut { sent: false });
     };
 
@@ -71,12 +71,12 @@ pub(crate) async fn call_raw(
 /// response of the cluster.
 pub(crate) fn convert_status(status: &Status) -> CallError {
     let failure = Failure::from(status);
-    let broken = matches!(
+    let may_be_connection_error = matches!(
         failure.code,
         Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal
     );
     // Statuses from the cluster carry a reason. A status without one comes from the transport.
-    if broken && failure.reason == reason::TRANSPORT {
+    if may_be_connection_error && failure.reason == reason::TRANSPORT {
         return CallError::ConnectionLost(status.message().into());
     }
     CallError::Failed(failure)

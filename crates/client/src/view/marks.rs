@@ -30,7 +30,7 @@ const HASH_MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 /// don't collide.
 #[derive(Clone, Copy)]
 #[repr(u8)]
-enum Kind {
+enum RevocationKind {
     Jti = 1,
     Session = 2,
     Family = 3,
@@ -45,15 +45,15 @@ enum Kind {
 }
 
 /// The index of all revocations in force. One task writes it, and any number of tasks read it.
-pub(super) struct Marks {
+pub(super) struct RevocationIndex {
     seed: u64,
     table: Table,
     /// A bit set of the id combinations that cutoffs have used so far. Checks skip all other
     /// combinations.
-    masks: AtomicU16,
+    used_cutoff_masks: AtomicU16,
     /// A bit set of the suspension and reauthentication kinds that have occurred so far. Checks
     /// skip all other such kinds.
-    kinds: AtomicU16,
+    used_rare_kinds: AtomicU16,
     /// The exempted families and sessions of each cutoff, by the cutoff's hash key. Most cutoffs
     /// have no exceptions.
     exceptions: ArcSwap<HashMap<u128, CutoffExceptions>>,
@@ -79,7 +79,7 @@ struct CutoffExceptions {
     except: Arc<Except>,
 }
 
-impl Marks {
+impl RevocationIndex {
     pub(super) fn new(seed: u64) -> Self {
         Self::with_table(seed, Table::with_capacity(0))
     }
@@ -88,8 +88,8 @@ impl Marks {
         Self {
             seed,
             table,
-            masks: AtomicU16::new(0),
-            kinds: AtomicU16::new(0),
+            used_cutoff_masks: AtomicU16::new(0),
+            used_rare_kinds: AtomicU16::new(0),
             exceptions: ArcSwap::default(),
             clock: AtomicU64::new(0),
             horizon_unix_ms: AtomicU64::new(NO_HORIZON),
@@ -169,17 +169,17 @@ impl Marks {
     }
 
     fn clone_with_table(&self, table: Table) -> Self {
-        let copy = |bits: &AtomicU16| AtomicU16::new(bits.load(Ordering::Acquire));
-        let masks = copy(&self.masks);
-        let kinds = copy(&self.kinds);
+        let copy_bits = |bits: &AtomicU16| AtomicU16::new(bits.load(Ordering::Acquire));
+        let used_cutoff_masks = copy_bits(&self.used_cutoff_masks);
+        let used_rare_kinds = copy_bits(&self.used_rare_kinds);
         let exceptions = ArcSwap::new(self.exceptions.load_full());
         let number = |number: &AtomicU64| AtomicU64::new(number.load(Ordering::Acquire));
 
         Self {
             seed: self.seed,
             table,
-            masks,
-            kinds,
+            used_cutoff_masks,
+            used_rare_kinds,
             exceptions,
             clock: number(&self.clock),
             horizon_unix_ms: number(&self.horizon_unix_ms),
@@ -201,10 +201,10 @@ impl Marks {
         for change in &entry.changes {
             let (key, cause) = match change {
                 Change::FamilyRevoked { family, cause } => {
-                    (self.family_key(Kind::Family, *family), Some(*cause))
+                    (self.family_key(RevocationKind::Family, *family), Some(*cause))
                 }
                 Change::SessionEnded { session } => {
-                    let key = self.key(Kind::Session as u8, &[Some(session.as_str())]);
+                    let key = self.key(RevocationKind::Session as u8, &[Some(session.as_str())]);
                     (key, Some(RevocationCause::Session))
                 }
                 Change::Cutoff { subject, client, device, session, except } => {
@@ -219,27 +219,32 @@ impl Marks {
                     let bits =
                         names.iter().enumerate().map(|(bit, n)| u8::from(n.is_some()) << bit);
                     let mask: u8 = bits.sum();
-                    self.masks.fetch_or(1 << mask, Ordering::Release);
+                    self.used_cutoff_masks.fetch_or(1 << mask, Ordering::Release);
 
-                    let key = self.key(Kind::Cutoff as u8 + mask, &names);
+                    let key = self.key(RevocationKind::Cutoff as u8 + mask, &names);
                     if *except != Except::default() {
                         self.record_exceptions(key, entry, except);
                     }
                     (key, Some(RevocationCause::Cutoff))
                 }
                 Change::Reauthentication { subject } => {
-                    let key =
-                        self.register_rare_key(Kind::Reauthentication, Some(subject.as_str()));
+                    let key = self.register_rare_key(
+                        RevocationKind::Reauthentication,
+                        Some(subject.as_str()),
+                    );
                     (key, Some(RevocationCause::Reauthentication))
                 }
                 Change::AccessTokenRevoked { jti, client } => {
                     let names = [Some(jti.as_str()), Some(client.as_str())];
-                    (self.key(Kind::Jti as u8, &names), Some(RevocationCause::AccessToken))
+                    (
+                        self.key(RevocationKind::Jti as u8, &names),
+                        Some(RevocationCause::AccessToken),
+                    )
                 }
                 Change::Suspended { what } => {
-                    (self.root_key(what), Some(RevocationCause::Suspension))
+                    (self.register_suspension_key(what), Some(RevocationCause::Suspension))
                 }
-                Change::Resumed { what } => (self.root_key(what), None),
+                Change::Resumed { what } => (self.register_suspension_key(what), None),
                 // Unknown kinds of changes never get here, because decoding has rejected them.
                 _ => continue,
             };
@@ -307,29 +312,30 @@ impl Marks {
         key
     }
 
-    fn family_key(&self, kind: Kind, family: FamilyId) -> u128 {
+    fn family_key(&self, kind: RevocationKind, family: FamilyId) -> u128 {
         xxh3_128_with_seed(&family.0, self.seed ^ ((kind as u64) << 32))
     }
 
     /// Returns the table key of a suspension or reauthentication, and records that its kind is in
     /// use. These kinds are rare, so checks skip the lookup for a kind that has never occurred.
-    fn register_rare_key(&self, kind: Kind, name: Option<&str>) -> u128 {
-        self.kinds.fetch_or(1 << kind as u16, Ordering::Release);
+    fn register_rare_key(&self, kind: RevocationKind, name: Option<&str>) -> u128 {
+        self.used_rare_kinds.fetch_or(1 << kind as u16, Ordering::Release);
         self.key(kind as u8, &[name])
     }
 
-    fn root_key(&self, root: &Suspendable) -> u128 {
+    fn register_suspension_key(&self, root: &Suspendable) -> u128 {
         match root {
             Suspendable::Subject(id) => {
-                self.register_rare_key(Kind::SubjectSuspended, Some(id.as_str()))
+                self.register_rare_key(RevocationKind::SubjectSuspended, Some(id.as_str()))
             }
             Suspendable::Client(id) => {
-                self.register_rare_key(Kind::ClientSuspended, Some(id.as_str()))
+                self.register_rare_key(RevocationKind::ClientSuspended, Some(id.as_str()))
             }
-            Suspendable::Tenant => self.register_rare_key(Kind::TenantSuspended, None),
+            Suspendable::Tenant => self.register_rare_key(RevocationKind::TenantSuspended, None),
             Suspendable::Family(family) => {
-                self.kinds.fetch_or(1 << Kind::FamilySuspended as u16, Ordering::Release);
-                self.family_key(Kind::FamilySuspended, *family)
+                self.used_rare_kinds
+                    .fetch_or(1 << RevocationKind::FamilySuspended as u16, Ordering::Release);
+                self.family_key(RevocationKind::FamilySuspended, *family)
             }
         }
     }
@@ -338,20 +344,20 @@ impl Marks {
         self.table.find(key, UnixMs(self.clock.load(Ordering::Acquire)))
     }
 
-    fn has_kind(&self, kind: Kind) -> bool {
-        self.kinds.load(Ordering::Acquire) & (1 << kind as u16) != 0
+    fn has_kind(&self, kind: RevocationKind) -> bool {
+        self.used_rare_kinds.load(Ordering::Acquire) & (1 << kind as u16) != 0
     }
 
-    fn find_rare(&self, kind: Kind, name: Option<&str>) -> Option<Mark> {
+    fn find_rare(&self, kind: RevocationKind, name: Option<&str>) -> Option<Mark> {
         self.has_kind(kind).then(|| self.find(self.key(kind as u8, &[name])))?
     }
 }
 
-impl RevocationFacts for Marks {
+impl RevocationFacts for RevocationIndex {
     type Error = Infallible;
 
     fn denial(&self, jti: &str, client: &str) -> Result<Option<Mark>, Infallible> {
-        Ok(self.find(self.key(Kind::Jti as u8, &[Some(jti), Some(client)])))
+        Ok(self.find(self.key(RevocationKind::Jti as u8, &[Some(jti), Some(client)])))
     }
 
     fn suspension(
@@ -359,23 +365,27 @@ impl RevocationFacts for Marks {
         subject: Option<&str>,
         client: Option<&str>,
     ) -> Result<Option<Mark>, Infallible> {
-        let subject_mark = subject.and_then(|id| self.find_rare(Kind::SubjectSuspended, Some(id)));
-        let client_mark = client.and_then(|id| self.find_rare(Kind::ClientSuspended, Some(id)));
-        let tenant_mark = self.find_rare(Kind::TenantSuspended, None);
+        let subject_mark =
+            subject.and_then(|id| self.find_rare(RevocationKind::SubjectSuspended, Some(id)));
+        let client_mark =
+            client.and_then(|id| self.find_rare(RevocationKind::ClientSuspended, Some(id)));
+        let tenant_mark = self.find_rare(RevocationKind::TenantSuspended, None);
         let marks = [subject_mark, client_mark, tenant_mark].into_iter().flatten();
         Ok(marks.min_by_key(|mark| mark.position))
     }
 
     fn session(&self, session: &str) -> Result<Option<Mark>, Infallible> {
-        Ok(self.find(self.key(Kind::Session as u8, &[Some(session)])))
+        Ok(self.find(self.key(RevocationKind::Session as u8, &[Some(session)])))
     }
 
     fn family(&self, family: FamilyId) -> Result<Option<Mark>, Infallible> {
-        if let Some(revoked) = self.find(self.family_key(Kind::Family, family)) {
+        if let Some(revoked) = self.find(self.family_key(RevocationKind::Family, family)) {
             return Ok(Some(revoked));
         }
-        let suspended = self.has_kind(Kind::FamilySuspended);
-        Ok(suspended.then(|| self.find(self.family_key(Kind::FamilySuspended, family))).flatten())
+        let suspended = self.has_kind(RevocationKind::FamilySuspended);
+        Ok(suspended
+            .then(|| self.find(self.family_key(RevocationKind::FamilySuspended, family)))
+            .flatten())
     }
 
     fn lineage(&self, _: &Claims<'_>) -> Result<Lineage, Infallible> {
@@ -383,7 +393,7 @@ impl RevocationFacts for Marks {
     }
 
     fn cutoff_masks(&self) -> u16 {
-        self.masks.load(Ordering::Acquire)
+        self.used_cutoff_masks.load(Ordering::Acquire)
     }
 
     fn cutoff(
@@ -392,12 +402,12 @@ impl RevocationFacts for Marks {
         names: [Option<&str>; 4],
         claims: &Claims<'_>,
     ) -> Result<Option<Mark>, Infallible> {
-        let key = self.key(Kind::Cutoff as u8 + mask, &names);
+        let key = self.key(RevocationKind::Cutoff as u8 + mask, &names);
         Ok(self.find(key).filter(|mark| !self.is_exempt(key, mark, claims)))
     }
 
     fn reauthentication(&self, subject: &str) -> Result<Option<Mark>, Infallible> {
-        Ok(self.find_rare(Kind::Reauthentication, Some(subject)))
+        Ok(self.find_rare(RevocationKind::Reauthentication, Some(subject)))
     }
 }
 
@@ -408,8 +418,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expired_mark_is_ignored_before_it_is_pruned() {
-        let ended = |number: u64| FeedEntry {
+    fn expired_revocation_is_ignored_before_it_is_pruned() {
+        let session_end = |number: u64| FeedEntry {
             position: Position(number),
             at: UnixMs(0),
             until: UnixMs(number * 10_000),
@@ -417,7 +427,8 @@ mod tests {
                 session: SessionId::new(&number.to_string()).unwrap(),
             }],
         };
-        let marks = Marks::from_snapshot(7, &(1..=100).map(ended).collect::<Vec<_>>());
+        let marks =
+            RevocationIndex::from_snapshot(7, &(1..=100).map(session_end).collect::<Vec<_>>());
 
         // Only session 1 of 100 has expired, which is too few for a rebuild.
         assert!(marks.prune(UnixMs(15_000)).is_none());

@@ -189,7 +189,7 @@ impl Table {
 
         // This can't fail: there is one writer, and each slot is written once.
         let _ = self.rows[free].0.set(PackedRow::pack(&row));
-        self.tag(free, tag(row.key));
+        self.tag(free, hash_tag(row.key));
         self.occupied.fetch_add(1, Ordering::Relaxed);
 
         // Retire the old row only after the new row is visible, so that readers always find a row.
@@ -228,10 +228,10 @@ impl Table {
     fn seek(&self, key: u128) -> Option<(usize, Row)> {
         let stored_key = truncate_key(key);
         // Repeat the key's tag in all eight bytes. XOR then turns every matching tag into zero.
-        let wanted = LOW_BITS * u64::from(tag(key));
+        let repeated_tag = LOW_BITS * u64::from(hash_tag(key));
 
         for (group, tags) in self.groups(key) {
-            let mut candidates = zero_byte_mask(tags ^ wanted);
+            let mut candidates = zero_byte_mask(tags ^ repeated_tag);
             while candidates != 0 {
                 let slot = group * GROUP_SIZE + candidates.trailing_zeros() as usize / 8;
                 if let Some(row) = self.rows[slot].0.get()
@@ -274,7 +274,7 @@ fn zero_byte_mask(word: u64) -> u64 {
 
 /// Returns a key's tag, from bits that don't determine its slot. The tag is never `FREE` or
 /// `REPLACED`.
-fn tag(key: u128) -> u8 {
+fn hash_tag(key: u128) -> u8 {
     (key >> 56) as u8 | 0x80
 }
 
@@ -331,11 +331,11 @@ mod tests {
         let position = Position(u64::MAX - 1);
         let at = UnixMs(1_792_000_000_123);
         let cause = Some(RevocationCause::Cutoff);
-        let ends = UnixMs(1_792_000_000_999);
-        let second = UnixMs(1_792_000_001_000);
+        let exact_expiry = UnixMs(1_792_000_000_999);
+        let rounded_expiry = UnixMs(1_792_000_001_000);
 
         for (key, expires_at, expected) in
-            [(1 << 56, UnixMs(u64::MAX), UnixMs(u64::MAX)), (2 << 56, ends, second)]
+            [(1 << 56, UnixMs(u64::MAX), UnixMs(u64::MAX)), (2 << 56, exact_expiry, rounded_expiry)]
         {
             table.set(Row { key, position, at, expires_at, cause });
             let row = table.rows().find(|row| row.key == key).unwrap();

@@ -17,7 +17,7 @@ use jeton_wire::watch as wire;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
-use super::marks::Marks;
+use super::marks::RevocationIndex;
 use history::{Action, History, Replica, Token, tenant};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
@@ -27,7 +27,7 @@ const NODES: usize = 3;
 /// One test step: operations in the cluster, followed by an action of each watcher.
 #[derive(Debug, Clone)]
 struct Step {
-    acts: Vec<Action>,
+    actions: Vec<Action>,
     pause_ms: u64,
     /// Each watcher's action, with a random argument.
     watchers: Vec<(WatcherAction, u8)>,
@@ -40,14 +40,14 @@ enum WatcherAction {
     /// The watcher's node applies a few more entries, and sends a few rows.
     Receive,
     /// The watcher receives all committed events, followed by a heartbeat response.
-    Echo,
+    Heartbeat,
     /// The watcher prunes expired revocations.
     Prune,
     /// The watcher restarts with an empty state.
     Restart,
 }
 
-fn act() -> impl Strategy<Value = Action> {
+fn random_action() -> impl Strategy<Value = Action> {
     (any::<u8>(), any::<u8>(), any::<u8>()).prop_map(|(kind, flags, target)| Action {
         kind,
         flags,
@@ -59,7 +59,7 @@ fn step() -> impl Strategy<Value = Step> {
     let action = prop_oneof![
         3 => Just(WatcherAction::Reconnect),
         6 => Just(WatcherAction::Receive),
-        3 => Just(WatcherAction::Echo),
+        3 => Just(WatcherAction::Heartbeat),
         2 => Just(WatcherAction::Prune),
         1 => Just(WatcherAction::Restart),
     ];
@@ -69,10 +69,10 @@ fn step() -> impl Strategy<Value = Step> {
         // Longer than the feed's retention period.
         1 => 80_000_000_u64..100_000_000,
     ];
-    let acts = prop::collection::vec(act(), 1..4);
+    let acts = prop::collection::vec(random_action(), 1..4);
     let watchers = prop::collection::vec((action, any::<u8>()), 3);
-    (acts, pause_ms, watchers).prop_map(|(acts, pause_ms, watchers)| Step {
-        acts,
+    (acts, pause_ms, watchers).prop_map(|(actions, pause_ms, watchers)| Step {
+        actions,
         pause_ms,
         watchers,
     })
@@ -90,7 +90,7 @@ struct Viewer {
     /// The cursor from which to resume, or `None` if a snapshot is needed.
     cursor: Option<(Position, UnixMs)>,
     partial: Option<PartialSnapshot>,
-    marks: Option<Marks>,
+    marks: Option<RevocationIndex>,
     /// The position after which the viewer must receive every event.
     from: Position,
     received: Vec<(Position, Change)>,
@@ -113,14 +113,14 @@ impl Viewer {
     fn perform(
         &mut self,
         action: WatcherAction,
-        pick: u8,
+        random_byte: u8,
         nodes: &mut [Replica],
         history: &History,
     ) {
-        let rows_max = usize::from(pick % 3) + 1;
+        let rows_max = usize::from(random_byte % 3) + 1;
         match action {
             WatcherAction::Reconnect => {
-                self.node = usize::from(pick) % NODES;
+                self.node = usize::from(random_byte) % NODES;
                 self.partial = None;
                 // A new stream starts with a read barrier, so the node catches up.
                 nodes[self.node].apply(&history.committed, usize::MAX);
@@ -130,14 +130,14 @@ impl Viewer {
                 }
             }
             WatcherAction::Receive => {
-                nodes[self.node].apply(&history.committed, usize::from(pick % 3));
+                nodes[self.node].apply(&history.committed, usize::from(random_byte % 3));
                 self.receive(&nodes[self.node], rows_max);
             }
-            WatcherAction::Echo => {
+            WatcherAction::Heartbeat => {
                 nodes[self.node].apply(&history.committed, usize::MAX);
                 while !self.receive(&nodes[self.node], rows_max) {}
-                let missing = history.expected.last().map(|(last, _)| *last);
-                assert!(missing <= self.cursor.map(|(position, _)| position));
+                let last_event_position = history.expected_events.last().map(|(last, _)| *last);
+                assert!(last_event_position <= self.cursor.map(|(position, _)| position));
             }
             WatcherAction::Prune => {
                 if let (Some(marks), Some((_, at))) = (&self.marks, self.cursor) {
@@ -161,15 +161,15 @@ impl Viewer {
             return self.receive_snapshot_part(node, rows_max);
         };
 
-        let found = feed::entries(&node.tables, &tenant(), position, rows_max).unwrap();
+        let entries = feed::entries(&node.tables, &tenant(), position, rows_max).unwrap();
         // If the cursor is older than the feed's retention period, start over with a snapshot.
         if !feed::reaches_back_to(at, meta.clock) {
             self.cursor = None;
             return false;
         }
 
-        let is_complete = found.len() < rows_max;
-        for entry in found {
+        let is_complete = entries.len() < rows_max;
+        for entry in entries {
             let entry = wire_round_trip(entry);
             self.cursor = Some((entry.position, entry.at));
             self.received
@@ -199,25 +199,25 @@ impl Viewer {
         });
 
         let part = partial.snapshot.next_part(&node.tables, meta, &tenant(), rows_max);
-        let (found, last) = part.unwrap();
-        partial.entries.extend(found.into_iter().map(wire_round_trip));
+        let (part_entries, is_last) = part.unwrap();
+        partial.entries.extend(part_entries.into_iter().map(wire_round_trip));
 
-        if last {
+        if is_last {
             let entries = std::mem::take(&mut partial.entries);
             self.partial = None;
-            self.marks = Some(Marks::from_snapshot(rows_max as u64, &entries));
+            self.marks = Some(RevocationIndex::from_snapshot(rows_max as u64, &entries));
             self.cursor = Some((meta.position, meta.clock));
             self.from = meta.position;
             self.received = Vec::new();
             self.snapshots += 1;
         }
-        last
+        is_last
     }
 
     /// Returns whether the viewer received exactly the events between its start and its cursor.
     fn received_all(&self, history: &History) -> bool {
         let Some((cursor, _)) = self.cursor else { return true };
-        let expected = history.expected.iter();
+        let expected = history.expected_events.iter();
         expected
             .filter(|(position, _)| self.from < *position && *position <= cursor)
             .eq(&self.received)
@@ -294,7 +294,7 @@ impl Run {
 
     /// Applies a step to the cluster and to every viewer.
     fn step(&mut self, step: &Step) {
-        self.history.step(&step.acts, DurationMs(step.pause_ms));
+        self.history.step(&step.actions, DurationMs(step.pause_ms));
         for (viewer, (action, pick)) in self.viewers.iter_mut().zip(&step.watchers) {
             viewer.perform(*action, *pick, &mut self.nodes, &self.history);
         }
@@ -382,7 +382,7 @@ proptest! {
         }
 
         for viewer in &mut run.viewers {
-            viewer.perform(WatcherAction::Echo, 2, &mut run.nodes, &run.history);
+            viewer.perform(WatcherAction::Heartbeat, 2, &mut run.nodes, &run.history);
             prop_assert!(viewer.received_all(&run.history));
         }
     }

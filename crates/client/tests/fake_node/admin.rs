@@ -76,7 +76,7 @@ impl FakeAdmin {
     }
 
     /// Makes the next calls fail with `failures`, one failure per call.
-    fn fail_first(&self, failures: impl IntoIterator<Item = Failure>) {
+    fn queue_failures(&self, failures: impl IntoIterator<Item = Failure>) {
         self.0.lock().failures.extend(failures);
     }
 
@@ -116,7 +116,7 @@ impl ClusterService for FakeAdmin {
         &self,
         request: Request<pb::AddMemberRequest>,
     ) -> Result<Response<pb::AddMemberResponse>, Status> {
-        let failed = self.next_failure(&request);
+        let scripted_result = self.next_failure(&request);
         let mut state = self.0.lock();
         state.add_requests.push(request.into_inner());
 
@@ -124,7 +124,7 @@ impl ClusterService for FakeAdmin {
             let not_leader = failure(Code::Unavailable, reason::NOT_LEADER);
             return Err(not_leader.not_executed().leader(Some(leader)).into());
         }
-        failed.map(|()| Response::new(pb::AddMemberResponse { node_id: 4 }))
+        scripted_result.map(|()| Response::new(pb::AddMemberResponse { node_id: 4 }))
     }
 
     async fn init_cluster(
@@ -183,7 +183,7 @@ impl TenantService for FakeAdmin {
         &self,
         request: Request<pb::CreateTenantRequest>,
     ) -> Result<Response<pb::CreateTenantResponse>, Status> {
-        let failed = self.next_failure(&request);
+        let scripted_result = self.next_failure(&request);
         let request = request.into_inner();
         let tenant = pb::Tenant {
             tenant: request.tenant.clone(),
@@ -193,7 +193,7 @@ impl TenantService for FakeAdmin {
         };
 
         self.0.lock().create_requests.push(request);
-        failed.map(|()| Response::new(pb::CreateTenantResponse { tenant: Some(tenant) }))
+        scripted_result.map(|()| Response::new(pb::CreateTenantResponse { tenant: Some(tenant) }))
     }
 
     async fn set_tenant(
@@ -253,16 +253,16 @@ impl TenantService for FakeAdmin {
     }
 }
 
-async fn node() -> FakeNode {
+async fn start_node() -> FakeNode {
     FakeNode::start(|operation| Action::Respond(rotated(operation))).await
 }
 
 #[tokio::test]
 async fn create_tenant_is_retried_with_same_request_id() {
-    let node = node().await;
+    let node = start_node().await;
     let delay = Duration::from_millis(30);
     let unknown = failure(Code::Unavailable, reason::OUTCOME_UNKNOWN).retry_after(delay);
-    node.admin.fail_first([unknown]);
+    node.admin.queue_failures([unknown]);
 
     let settings = SettingsChange::new().rotation_burst(3).grace_default(Duration::from_secs(7));
     let admin = node.client().await.admin();
@@ -280,16 +280,16 @@ async fn create_tenant_is_retried_with_same_request_id() {
 
 #[tokio::test]
 async fn membership_change_is_retried_only_if_not_executed() {
-    let node = node().await;
+    let node = start_node().await;
     let admin = node.client().await.admin();
 
     // The first attempt certainly had no effect, so the client retries it.
-    node.admin.fail_first([failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed()]);
+    node.admin.queue_failures([failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed()]);
     assert_eq!(admin.add_member("10.0.0.4:7402", true, CALL_TIMEOUT).await, Ok(4));
     assert_eq!(node.admin.0.lock().add_requests.len(), 2);
 
     // The first attempt may have added the member, so the client reports the failure.
-    node.admin.fail_first([failure(Code::Unavailable, reason::OUTCOME_UNKNOWN)]);
+    node.admin.queue_failures([failure(Code::Unavailable, reason::OUTCOME_UNKNOWN)]);
     let error = admin.add_member("10.0.0.5:7402", true, CALL_TIMEOUT).await.unwrap_err();
     assert!(error.outcome_unknown(), "{error}");
     assert_eq!(node.admin.0.lock().add_requests.len(), 3, "the call must not be retried");
@@ -303,8 +303,9 @@ async fn membership_change_is_retried_only_if_not_executed() {
 
 #[tokio::test]
 async fn duplicate_tenant_fails_with_already_exists() {
-    let node = node().await;
-    node.admin.fail_first([failure(Code::AlreadyExists, reason::ALREADY_EXISTS).not_executed()]);
+    let node = start_node().await;
+    node.admin
+        .queue_failures([failure(Code::AlreadyExists, reason::ALREADY_EXISTS).not_executed()]);
     let admin = node.client().await.admin();
     let error = admin.create_tenant("acme", SettingsChange::new(), CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(&error, Error::Failed { code: "ALREADY_EXISTS", .. }), "{error}");
@@ -313,8 +314,8 @@ async fn duplicate_tenant_fails_with_already_exists() {
 
 #[tokio::test]
 async fn status_reports_leader() {
-    let leader = node().await;
-    let node = node().await;
+    let leader = start_node().await;
+    let node = start_node().await;
     node.admin.report_leader(&leader);
 
     let status = node.client().await.admin().status(CALL_TIMEOUT).await.unwrap();
@@ -326,8 +327,8 @@ async fn status_reports_leader() {
 
 #[tokio::test]
 async fn prefer_leader_discovers_unconfigured_leader() {
-    let follower = node().await;
-    let leader = node().await;
+    let follower = start_node().await;
+    let leader = start_node().await;
     follower.admin.report_leader(&leader);
 
     // Configure only the follower, so that the client has to discover the leader.
@@ -339,7 +340,10 @@ async fn prefer_leader_discovers_unconfigured_leader() {
         while leader.operations().is_empty() {
             let rotation =
                 acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
-            assert!(matches!(rotation, Rotation::Rotated(_)), "calls must succeed during discovery");
+            assert!(
+                matches!(rotation, Rotation::Rotated(_)),
+                "calls must succeed during discovery"
+            );
         }
     };
     tokio::time::timeout(CALL_TIMEOUT, reach_leader).await.unwrap();

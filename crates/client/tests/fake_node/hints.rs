@@ -17,7 +17,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const LONG_RETRY_DELAY: Duration = Duration::from_secs(3_600);
 
 /// Starts a node that rotates every token successfully.
-async fn leader() -> FakeNode {
+async fn start_healthy_node() -> FakeNode {
     FakeNode::start(|operation| Action::Respond(rotated(operation))).await
 }
 
@@ -57,26 +57,26 @@ async fn connect_starting_at(first: &FakeNode, others: &[&FakeNode]) -> Client {
 
 #[tokio::test]
 async fn leader_hint_causes_immediate_retry_with_same_request_id() {
-    let leader = leader().await;
+    let leader = start_healthy_node().await;
     let follower = start_follower(leader.address).await;
     let client = connect_starting_at(&follower, &[&leader]).await;
     assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
 
-    let first = follower.operations();
-    let second = leader.operations();
-    assert_eq!((first.len(), second.len()), (1, 1));
+    let follower_operations = follower.operations();
+    let leader_operations = leader.operations();
+    assert_eq!((follower_operations.len(), leader_operations.len()), (1, 1));
 
-    let first = rotate_request(&first[0]);
-    let second = rotate_request(&second[0]);
-    let name = |rotate: &jeton_wire::pb::v1::RotateRequest| rotate.request.clone().unwrap();
-    assert_eq!(name(first).id, name(second).id);
-    assert!(name(second).age_ms >= name(first).age_ms);
+    let first = rotate_request(&follower_operations[0]);
+    let second = rotate_request(&leader_operations[0]);
+    let request_name = |rotate: &jeton_wire::pb::v1::RotateRequest| rotate.request.clone().unwrap();
+    assert_eq!(request_name(first).id, request_name(second).id);
+    assert!(request_name(second).age_ms >= request_name(first).age_ms);
     assert_eq!(first.successor, second.successor);
 }
 
 #[tokio::test]
 async fn hint_for_unconfigured_leader_is_followed_if_status_confirms_it() {
-    let leader = leader().await;
+    let leader = start_healthy_node().await;
     let follower = start_follower(leader.address).await;
     follower.admin.report_leader(&leader);
 
@@ -88,7 +88,7 @@ async fn hint_for_unconfigured_leader_is_followed_if_status_confirms_it() {
 
 #[tokio::test]
 async fn leader_at_connection_limit_is_skipped_but_serves_admin_calls() {
-    let leader = leader().await;
+    let leader = start_healthy_node().await;
     leader.exhaust_connections();
 
     // The follower redirects the first request to the leader, and serves all later requests.
@@ -114,20 +114,20 @@ async fn leader_at_connection_limit_is_skipped_but_serves_admin_calls() {
 
 #[tokio::test]
 async fn hint_for_non_member_is_ignored() {
-    let foreign = leader().await;
-    let member = leader().await;
-    let follower = start_follower(foreign.address).await;
+    let non_member = start_healthy_node().await;
+    let member = start_healthy_node().await;
+    let follower = start_follower(non_member.address).await;
     follower.admin.report_leader(&member);
 
     let error = rotate(&follower.client().await).await.unwrap_err();
     assert!(!error.outcome_unknown(), "{error}");
     assert_eq!(follower.admin.status_requests(), 1, "the hint is checked against the status");
-    assert!(foreign.operations().is_empty());
+    assert!(non_member.operations().is_empty());
 }
 
 #[tokio::test]
 async fn reach_configured_ignores_hint_for_unconfigured_member() {
-    let leader = leader().await;
+    let leader = start_healthy_node().await;
     let follower = start_follower(leader.address).await;
     follower.admin.report_leader(&leader);
     let config = config([&follower]).reach(Reach::Configured);
@@ -149,7 +149,7 @@ async fn malformed_and_self_referring_hints_are_ignored() {
     }
 
     // A node that names itself as the leader must not cause an immediate retry.
-    let node = FakeNode::start_with(|own_address, _| {
+    let node = FakeNode::start_with_own_address(|own_address, _| {
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed();
         Action::Fail(failure.retry_after(LONG_RETRY_DELAY).leader(Some(own_address.to_string())))
     })
@@ -196,7 +196,7 @@ async fn healthy_node_is_reached_despite_circular_hints() {
         nodes.push(FakeNode::start_on(port, script).await);
     }
 
-    let healthy = leader().await;
+    let healthy = start_healthy_node().await;
     let client = connect_starting_at(&nodes[0], &[&nodes[1], &healthy]).await;
     assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
 
@@ -243,8 +243,8 @@ async fn hint_for_unreachable_leader_falls_back_to_follower() {
 
 #[tokio::test]
 async fn membership_changes_reuse_cached_leader_hint() {
-    let follower = leader().await;
-    let leader = leader().await;
+    let follower = start_healthy_node().await;
+    let leader = start_healthy_node().await;
     follower.admin.redirect_to(leader.address);
     follower.admin.report_leader(&leader);
     let admin = follower.client().await.admin();
@@ -265,8 +265,8 @@ async fn membership_changes_reuse_cached_leader_hint() {
 
 #[tokio::test]
 async fn expired_hint_is_ignored() {
-    let follower = leader().await;
-    let leader = leader().await;
+    let follower = start_healthy_node().await;
+    let leader = start_healthy_node().await;
     follower.admin.redirect_to(leader.address);
     follower.admin.report_leader(&leader);
     let config = config([&follower]).hint_lifetime(Duration::ZERO);
@@ -280,17 +280,17 @@ async fn expired_hint_is_ignored() {
 
 #[tokio::test]
 async fn cached_hint_is_replaced_after_leader_steps_down() {
-    let follower = leader().await;
-    let former = leader().await;
-    let new = leader().await;
-    follower.admin.redirect_to(former.address);
+    let follower = start_healthy_node().await;
+    let former_leader = start_healthy_node().await;
+    let new_leader = start_healthy_node().await;
+    follower.admin.redirect_to(former_leader.address);
 
-    let client = connect_starting_at(&follower, &[&former, &new]).await;
+    let client = connect_starting_at(&follower, &[&former_leader, &new_leader]).await;
     let admin = client.admin();
     assert_eq!(admin.add_member("10.0.0.4:7402", false, CALL_TIMEOUT).await, Ok(4));
 
     // The leader steps down, and redirects to its successor.
-    former.admin.redirect_to(new.address);
+    former_leader.admin.redirect_to(new_leader.address);
     for _ in 0..2 {
         assert_eq!(admin.add_member("10.0.0.5:7402", false, CALL_TIMEOUT).await, Ok(4));
     }
@@ -300,16 +300,19 @@ async fn cached_hint_is_replaced_after_leader_steps_down() {
         1,
         "later changes must go to the former leader and then to the new leader"
     );
-    assert_eq!((former.admin.membership_changes(), new.admin.membership_changes()), (2, 2));
+    assert_eq!(
+        (former_leader.admin.membership_changes(), new_leader.admin.membership_changes()),
+        (2, 2)
+    );
 }
 
 #[tokio::test]
 async fn prefer_leader_stays_with_hinted_leader() {
-    let leader = leader().await;
+    let leader = start_healthy_node().await;
     let follower = start_follower(leader.address).await;
-    let endpoints = config([&follower]).prefer_leader(true);
+    let client_config = config([&follower]).prefer_leader(true);
     follower.admin.report_leader(&leader);
-    let client = Client::connect(endpoints).await.unwrap();
+    let client = Client::connect(client_config).await.unwrap();
 
     for _ in 0..4 {
         assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));

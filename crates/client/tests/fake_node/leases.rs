@@ -68,8 +68,8 @@ async fn lease_expires_on_client_before_it_expires_on_cluster() {
     let ttl = Duration::from_millis(600);
     // Record when the acquire request arrives, because the cluster's lease can't start earlier than
     // that. The node ignores all renewals.
-    let arrived = Arc::new(Mutex::new(None));
-    let arrival_slot = Arc::clone(&arrived);
+    let shared_arrival_time = Arc::new(Mutex::new(None));
+    let arrival_slot = Arc::clone(&shared_arrival_time);
     let node = FakeNode::start(move |operation| match operation.request.as_ref().unwrap() {
         Request::Acquire(_) => {
             *arrival_slot.lock() = Some(Instant::now());
@@ -80,13 +80,13 @@ async fn lease_expires_on_client_before_it_expires_on_cluster() {
     })
     .await;
 
-    let before = Instant::now();
+    let requested_at = Instant::now();
     let lease = acquire_lease(&node, ttl).await;
-    let arrived = arrived.lock().unwrap();
+    let arrived_at = shared_arrival_time.lock().unwrap();
 
     // The client shortens the lease by 4 % as a safety margin, and counts from sending the request.
     let client_ttl = ttl * 96 / 100;
-    assert!(lease.until() >= before + client_ttl && lease.until() <= arrived + client_ttl);
+    assert!(lease.until() >= requested_at + client_ttl && lease.until() <= arrived_at + client_ttl);
 
     // Without a successful renewal, the lease expires.
     let mut watch = lease.watch();
@@ -95,8 +95,8 @@ async fn lease_expires_on_client_before_it_expires_on_cluster() {
     assert!(Instant::now() >= lease.until() && !lease.is_held() && !watch.is_held());
     assert!(!renewals(&node.operations()).is_empty(), "the client must have tried to renew");
 
-    let late = lease.while_held(std::future::ready(())).await;
-    assert!(late.is_err(), "no work may start under an expired lease");
+    let result_after_expiry = lease.while_held(std::future::ready(())).await;
+    assert!(result_after_expiry.is_err(), "no work may start under an expired lease");
 }
 
 #[tokio::test]
@@ -125,13 +125,21 @@ async fn all_leases_of_a_client_are_renewed_together() {
         })
         .collect();
 
-    let first: Vec<Instant> = leases.iter().map(Lease::until).collect();
+    let initial_expiries: Vec<Instant> = leases.iter().map(Lease::until).collect();
     wait_for_operations(&node, |operations| renewals(operations).len() == 1).await;
-    assert_eq!(renewals(&node.operations())[0].leases.len(), 20, "one request must renew all leases");
+    assert_eq!(
+        renewals(&node.operations())[0].leases.len(),
+        20,
+        "one request must renew all leases"
+    );
 
     // Wait until the client has processed the response and extended every lease.
     let deadline = Instant::now() + CALL_TIMEOUT;
-    while leases.iter().zip(&first).any(|(lease, first)| lease.until() <= *first) {
+    while leases
+        .iter()
+        .zip(&initial_expiries)
+        .any(|(lease, initial_expiry)| lease.until() <= *initial_expiry)
+    {
         assert!(Instant::now() < deadline, "a lease was not extended");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }

@@ -28,9 +28,9 @@ async fn a_hundred_concurrent_rotations_share_a_few_messages() {
         assert_eq!(issued.generation.0, generation as u64 + 1, "response reached the wrong caller");
     }
 
-    let messages = node.batch_sizes();
-    assert_eq!(messages.iter().sum::<usize>(), 100);
-    assert!(messages.len() <= 3, "{messages:?}");
+    let batch_sizes = node.batch_sizes();
+    assert_eq!(batch_sizes.iter().sum::<usize>(), 100);
+    assert!(batch_sizes.len() <= 3, "{batch_sizes:?}");
 }
 
 #[tokio::test]
@@ -44,9 +44,9 @@ async fn batch_respects_operation_limit() {
         result.unwrap();
     });
 
-    let messages = node.batch_sizes();
-    assert_eq!(messages.iter().sum::<usize>(), 1_500);
-    assert!(messages.iter().all(|operations| *operations <= 1_024), "{messages:?}");
+    let batch_sizes = node.batch_sizes();
+    assert_eq!(batch_sizes.iter().sum::<usize>(), 1_500);
+    assert!(batch_sizes.iter().all(|operations| *operations <= 1_024), "{batch_sizes:?}");
 }
 
 #[tokio::test]
@@ -117,13 +117,13 @@ async fn large_attribute_sets_are_spread_over_messages() {
 
     let acme = node.acme().await;
     let value = "v".repeat(256);
-    let new = (0..16)
-        .fold(NewFamily::new("alice", "web").family(FamilyId([3; 16])), |new, index| {
-            new.attribute(&format!("{index:064}"), &value)
+    let new_family = (0..16)
+        .fold(NewFamily::new("alice", "web").family(FamilyId([3; 16])), |builder, index| {
+            builder.attribute(&format!("{index:064}"), &value)
         });
 
     // Together, these calls exceed a node's message size limit.
-    let calls = (0..1_000).map(|_| acme.create_family(new.clone(), CALL_TIMEOUT));
+    let calls = (0..1_000).map(|_| acme.create_family(new_family.clone(), CALL_TIMEOUT));
     join_all(calls).await.into_iter().for_each(|result| {
         result.unwrap();
     });
@@ -163,9 +163,9 @@ async fn oversized_value_is_rejected_before_sending() {
     let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
     let value = vec![7; 5_000_000];
-    let refused =
+    let result =
         acme.put_record(NewRecord::new("code", digest("c")).value(value), CALL_TIMEOUT).await;
-    let Err(Error::InvalidArgument { violations }) = refused else { panic!("{refused:?}") };
+    let Err(Error::InvalidArgument { violations }) = result else { panic!("{result:?}") };
     assert_eq!(violations[0].to_string(), "value: has 5000000 bytes: the limit is 262144");
     assert!(node.operations().is_empty());
 }

@@ -41,12 +41,12 @@ pub enum Action {
 
 type Script = Box<dyn FnMut(&v1::Operation) -> Action + Send>;
 
-struct Shared {
+struct NodeState {
     script: Mutex<Script>,
     operations: Mutex<Vec<v1::Operation>>,
     batch_sizes: Mutex<Vec<usize>>,
-    refusing: AtomicBool,
-    full: AtomicBool,
+    refuses_streams: AtomicBool,
+    is_at_connection_limit: AtomicBool,
     /// Set to `true` to break all open streams.
     down: watch::Sender<bool>,
 }
@@ -56,7 +56,7 @@ struct Shared {
 pub struct FakeNode {
     pub address: SocketAddr,
     pub admin: FakeAdmin,
-    shared: Arc<Shared>,
+    shared: Arc<NodeState>,
 }
 
 impl FakeNode {
@@ -66,7 +66,7 @@ impl FakeNode {
     }
 
     /// Starts a node whose script also receives the node's own address.
-    pub async fn start_with(
+    pub async fn start_with_own_address(
         script: impl Fn(SocketAddr, &v1::Operation) -> Action + Send + 'static,
     ) -> Self {
         let port = bind_free_port();
@@ -83,12 +83,12 @@ impl FakeNode {
         let listener = TcpListener::from_std(port).unwrap();
         let address = listener.local_addr().unwrap();
 
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(NodeState {
             script: Mutex::new(Box::new(script)),
             operations: Mutex::default(),
             batch_sizes: Mutex::default(),
-            refusing: AtomicBool::new(false),
-            full: AtomicBool::new(false),
+            refuses_streams: AtomicBool::new(false),
+            is_at_connection_limit: AtomicBool::new(false),
             down: watch::channel(false).0,
         });
         let node = Self { address, admin: FakeAdmin::default(), shared };
@@ -116,13 +116,13 @@ impl FakeNode {
 
     /// Breaks all open streams and refuses new ones.
     pub fn go_down(&self) {
-        self.shared.refusing.store(true, Ordering::SeqCst);
+        self.shared.refuses_streams.store(true, Ordering::SeqCst);
         self.shared.down.send_replace(true);
     }
 
     /// Refuses new streams, as if the node had reached its connection limit.
     pub fn exhaust_connections(&self) {
-        self.shared.full.store(true, Ordering::SeqCst);
+        self.shared.is_at_connection_limit.store(true, Ordering::SeqCst);
     }
 
     /// Returns all operations received so far.
@@ -147,7 +147,7 @@ impl FakeNode {
         self.shared.batch_sizes.lock().push(message.operations.len());
 
         let mut results = Vec::new();
-        let mut broken = false;
+        let mut breaks_stream = false;
         for operation in message.operations {
             let tag = operation.tag;
             let response = match self.run_script(operation) {
@@ -155,14 +155,14 @@ impl FakeNode {
                 Action::Fail(failure) => Response::Failure(failure.into()),
                 Action::Ignore => continue,
                 Action::BreakStream => {
-                    broken = true;
+                    breaks_stream = true;
                     continue;
                 }
             };
             results.push(v1::OperationResult { tag, response: Some(response) });
         }
 
-        (!broken).then_some(v1::PipelineResponse { results })
+        (!breaks_stream).then_some(v1::PipelineResponse { results })
     }
 }
 
@@ -189,14 +189,14 @@ impl PipelineService for FakeNode {
         &self,
         request: tonic::Request<Streaming<v1::PipelineRequest>>,
     ) -> Result<tonic::Response<Self::PipelineStream>, Status> {
-        if self.shared.refusing.load(Ordering::SeqCst) {
+        if self.shared.refuses_streams.load(Ordering::SeqCst) {
             return Err(Status::unavailable("this node is down"));
         }
-        if self.shared.full.load(Ordering::SeqCst) {
+        if self.shared.is_at_connection_limit.load(Ordering::SeqCst) {
             return Err(failure(Code::ResourceExhausted, reason::OVERLOADED).not_executed().into());
         }
 
-        let (responses, outbound) = mpsc::channel(16);
+        let (response_sender, response_receiver) = mpsc::channel(16);
         let node = self.clone();
         let mut down = self.shared.down.subscribe();
         let mut inbound = request.into_inner();
@@ -213,7 +213,7 @@ impl PipelineService for FakeNode {
                     // If a message can't be decoded, close the stream with that error, as a real
                     // node does.
                     Some(Err(status)) => {
-                        return responses.send(Err(status)).await.unwrap_or_default();
+                        return response_sender.send(Err(status)).await.unwrap_or_default();
                     }
                     None => break,
                 };
@@ -221,16 +221,16 @@ impl PipelineService for FakeNode {
                 match node.respond(message) {
                     // The script ignored every operation of the message, so send nothing.
                     Some(response) if response.results.is_empty() => {}
-                    Some(response) => responses.send(Ok(response)).await.unwrap_or_default(),
+                    Some(response) => response_sender.send(Ok(response)).await.unwrap_or_default(),
                     None => break,
                 }
             }
 
-            let broken = Err(Status::unavailable("the stream breaks"));
-            responses.send(broken).await.unwrap_or_default();
+            let stream_error = Err(Status::unavailable("the stream breaks"));
+            response_sender.send(stream_error).await.unwrap_or_default();
         });
 
-        Ok(tonic::Response::new(Box::pin(ReceiverStream::new(outbound))))
+        Ok(tonic::Response::new(Box::pin(ReceiverStream::new(response_receiver))))
     }
 }
 
@@ -269,8 +269,8 @@ pub fn rotate_request(operation: &v1::Operation) -> &v1::RotateRequest {
 
 /// Returns a successful response to the rotate request in `operation`.
 pub fn rotated(operation: &v1::Operation) -> Response {
-    let presented = rotate_request(operation).token.as_ref().unwrap().generation;
-    rotate_response(v1::rotate_response::Outcome::Rotated(issued_token(presented + 1)))
+    let presented_generation = rotate_request(operation).token.as_ref().unwrap().generation;
+    rotate_response(v1::rotate_response::Outcome::Rotated(issued_token(presented_generation + 1)))
 }
 
 /// Returns a rotate response with the given outcome.

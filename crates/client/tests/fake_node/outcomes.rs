@@ -92,7 +92,7 @@ async fn outcome_stays_unknown_if_retry_is_denied() {
 
 #[tokio::test]
 async fn rate_limit_after_unknown_outcome_is_retried() {
-    let limited = failure(Code::ResourceExhausted, reason::RATE_LIMITED)
+    let rate_limit_failure = failure(Code::ResourceExhausted, reason::RATE_LIMITED)
         .retry_after(Duration::from_millis(20))
         .not_executed();
     let mut calls = 0;
@@ -100,7 +100,7 @@ async fn rate_limit_after_unknown_outcome_is_retried() {
         calls += 1;
         match calls {
             1 => Action::BreakStream,
-            2 => Action::Fail(limited.clone()),
+            2 => Action::Fail(rate_limit_failure.clone()),
             _ => Action::Respond(rotated(operation)),
         }
     })
@@ -214,8 +214,8 @@ async fn response_with_wrong_type_or_generation_is_protocol_error() {
     // This node responds to a rotation with the response of a revocation.
     let node = FakeNode::start(|_| {
         let position = 1;
-        let cut = v1::RevokeWhereResponse { position, ..Default::default() };
-        Action::Respond(Response::RevokeWhere(cut))
+        let response = v1::RevokeWhereResponse { position, ..Default::default() };
+        Action::Respond(Response::RevokeWhere(response))
     })
     .await;
     let error = rotate(&node, CALL_TIMEOUT).await.unwrap_err();
@@ -245,7 +245,7 @@ async fn all_nodes_down_is_unavailable_with_known_outcome() {
 
     // The client may not have noticed yet that the stream is broken. It then sends the request, and
     // the call times out. Repeat the call until it fails without being sent.
-    let error = tokio::time::timeout(CALL_TIMEOUT, async {
+    let first_other_error = tokio::time::timeout(CALL_TIMEOUT, async {
         loop {
             let cut = Cut::of_subject("alice");
             match acme.revoke_where(cut, SHORT_CALL_TIMEOUT).await.unwrap_err() {
@@ -255,7 +255,7 @@ async fn all_nodes_down_is_unavailable_with_known_outcome() {
         }
     });
 
-    let error = error.await.unwrap();
+    let error = first_other_error.await.unwrap();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
     assert!(!error.outcome_unknown());
 }

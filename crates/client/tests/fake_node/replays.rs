@@ -55,7 +55,7 @@ async fn replay_of_own_lost_response_is_reported_as_rotated() {
 }
 
 #[tokio::test]
-async fn foreign_or_truncated_seal_returns_seal_error() {
+async fn truncated_seal_or_seal_of_another_client_returns_seal_error() {
     let node = FakeNode::start(replay_script()).await;
     let acme = node.acme().await;
     acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();

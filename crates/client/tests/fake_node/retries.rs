@@ -17,7 +17,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a script that handles the first operation with `first`, and all later operations with
 /// `then`.
-fn first_then(
+fn two_phase_script(
     first: impl Fn() -> Action + Send + 'static,
     then: impl Fn(&v1::Operation) -> Response + Send + 'static,
 ) -> impl FnMut(&v1::Operation) -> Action + Send + 'static {
@@ -34,7 +34,7 @@ fn request_name(operation: &v1::Operation) -> &v1::RequestName {
 
 #[tokio::test]
 async fn retry_after_lost_response_keeps_request_id_and_successor() {
-    let node = FakeNode::start(first_then(|| Action::BreakStream, rotated)).await;
+    let node = FakeNode::start(two_phase_script(|| Action::BreakStream, rotated)).await;
     let outcome =
         node.acme().await.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
     let Rotation::Rotated(issued) = outcome else { panic!("{outcome:?}") };
@@ -54,7 +54,7 @@ async fn retry_increases_age_and_reduces_remaining_time() {
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED);
         Action::Fail(failure.retry_after(RETRY_DELAY).not_executed())
     };
-    let node = FakeNode::start(first_then(busy, rotated)).await;
+    let node = FakeNode::start(two_phase_script(busy, rotated)).await;
     let acme = node.acme().await;
     acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
 
@@ -70,20 +70,20 @@ async fn retry_increases_age_and_reduces_remaining_time() {
 
 #[tokio::test]
 async fn create_family_retry_keeps_ids_and_secret() {
-    let created = |_: &v1::Operation| {
+    let creation_response = |_: &v1::Operation| {
         Response::CreateFamily(v1::CreateFamilyResponse {
             position: 4096,
             outcome: Some(v1::create_family_response::Outcome::Created(issued_token(0))),
             ..Default::default()
         })
     };
-    let node = FakeNode::start(first_then(|| Action::BreakStream, created)).await;
+    let node = FakeNode::start(two_phase_script(|| Action::BreakStream, creation_response)).await;
 
-    let new = NewFamily::new("alice", "web")
+    let new_family = NewFamily::new("alice", "web")
         .family(FamilyId([3; 16]))
         .device("laptop")
         .attribute("region", "eu");
-    let issued = node.acme().await.create_family(new, CALL_TIMEOUT).await.unwrap();
+    let issued = node.acme().await.create_family(new_family, CALL_TIMEOUT).await.unwrap();
     assert_eq!((issued.generation.0, issued.position.0), (0, 4096));
 
     let requests: Vec<_> = node
@@ -117,22 +117,22 @@ async fn repeatable_handle_reuses_request_id_until_stale() {
 
     // Each handle sends the same random values in both rounds, but the two handles have different
     // request ids.
-    let identify = |operation: v1::Operation| match operation.request {
+    let random_fields = |operation: v1::Operation| match operation.request {
         Some(Request::CreateFamily(create)) => {
             vec![create.request.unwrap().id, create.family_id, create.secret_digest]
         }
         Some(Request::RequireReauthentication(require)) => vec![require.request.unwrap().id],
         _ => panic!("unexpected operation"),
     };
-    let sent: Vec<Vec<Bytes>> = node.operations().into_iter().map(identify).collect();
+    let sent: Vec<Vec<Bytes>> = node.operations().into_iter().map(random_fields).collect();
     assert_eq!(sent[..2], sent[2..]);
     assert_ne!(sent[0][0], sent[1][0]);
 
     // After ten minutes, the handle refuses to reuse its request id.
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(601)).await;
-    let stale = logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
-    assert!(stale.to_string().contains("10 minutes ago"), "{stale}");
+    let error = logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
+    assert!(error.to_string().contains("10 minutes ago"), "{error}");
 }
 
 #[tokio::test]
@@ -214,8 +214,8 @@ async fn revocation_blocked_by_pending_sweeps_is_retried_with_same_request_id() 
         calls += 1;
         if calls < 3 {
             let delay = Duration::from_millis(20);
-            let full = failure(Code::ResourceExhausted, reason::SWEEPS_PENDING);
-            return Action::Fail(full.retry_after(delay).not_executed());
+            let sweeps_pending = failure(Code::ResourceExhausted, reason::SWEEPS_PENDING);
+            return Action::Fail(sweeps_pending.retry_after(delay).not_executed());
         }
         let response = v1::RevokeWhereResponse { position: 7, ..Default::default() };
         Action::Respond(Response::RevokeWhere(response))

@@ -40,13 +40,13 @@ async fn client_stays_with_one_node_until_it_goes_down() {
         assert!(matches!(rotate(&client).await, Rotation::Rotated(_)));
     }
 
-    let elsewhere: usize = nodes
+    let requests_at_other_nodes: usize = nodes
         .iter()
         .enumerate()
         .filter(|(index, _)| *index != selected)
         .map(|(_, node)| node.operations().len())
         .sum();
-    assert_eq!(elsewhere, 5);
+    assert_eq!(requests_at_other_nodes, 5);
 }
 
 #[tokio::test]

@@ -46,10 +46,14 @@ fn put_step() -> Step {
 
 #[tokio::test]
 async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
-    let mut sent = 0;
+    let mut attempts = 0;
     let node = FakeNode::start(move |_| {
-        sent += 1;
-        if sent < 3 { Action::BreakStream } else { respond_with(vec![put_response(), rotated(5)]) }
+        attempts += 1;
+        if attempts < 3 {
+            Action::BreakStream
+        } else {
+            respond_with(vec![put_response(), rotated(5)])
+        }
     })
     .await;
 
@@ -68,7 +72,10 @@ async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
     }
     let first = transact_request(&operations[0]);
     assert!(first.request.as_ref().is_some_and(|name| name.id.len() == 16));
-    assert!(operations.iter().all(|operation| transact_request(operation) == first), "retries differ");
+    assert!(
+        operations.iter().all(|operation| transact_request(operation) == first),
+        "retries differ"
+    );
 
     let Some(v1::transact_operation::Operation::Rotate(rotate)) = &first.then[1].operation else {
         panic!("the second step must be a rotation")

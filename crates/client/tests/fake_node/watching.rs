@@ -48,7 +48,7 @@ impl WatchService for StalledWatchService {
             }
             Some(v1::watch_request::Request::Start(start)) if start.tenant.starts_with("brief") => {
                 let started = v1::watch_response::Response::Started(feed_position());
-                let echo = v1::WatchEcho {
+                let heartbeat_response = v1::WatchEcho {
                     nonce: 1,
                     at: Some(v1::FeedPosition { position: 10, ..feed_position() }),
                     horizon_unix_ms: 500,
@@ -56,7 +56,7 @@ impl WatchService for StalledWatchService {
                     horizon_position: 5,
                     incomplete: start.tenant == "brief-sweeping",
                 };
-                let responses = [started, v1::watch_response::Response::Echo(echo)];
+                let responses = [started, v1::watch_response::Response::Echo(heartbeat_response)];
                 let responses =
                     responses.map(|message| Ok(v1::WatchResponse { response: Some(message) }));
                 Ok(Response::new(stream::iter(responses).chain(stream::pending()).boxed()))
@@ -106,12 +106,12 @@ async fn refused_watch_reports_reason_and_backs_off() {
 async fn rejected_api_key_fails_initial_view_load() {
     let node = FakeNode::start(|_| Action::Ignore).await;
     let view = node.client().await.tenant("foreign").unwrap().view(ViewOptions::default()).unwrap();
-    let loaded = view.fresh(Position(0), Duration::from_secs(30)).await;
-    assert!(matches!(loaded, Err(Error::Denied { .. })), "{loaded:?}");
+    let result = view.fresh(Position(0), Duration::from_secs(30)).await;
+    assert!(matches!(result, Err(Error::Denied { .. })), "{result:?}");
 }
 
 #[tokio::test]
-async fn allow_stale_view_requires_initial_load_and_enforces_horizon() {
+async fn stale_view_allows_tokens_only_after_initial_load_and_within_retained_history() {
     let node = FakeNode::start(|_| Action::Ignore).await;
     let tenant = node.client().await.tenant("brief-sweeping").unwrap();
     let view = tenant.view(ViewOptions { on_stale: OnStale::Allow, ..Default::default() }).unwrap();
@@ -120,12 +120,12 @@ async fn allow_stale_view_requires_initial_load_and_enforces_horizon() {
     assert_eq!(view.check(&Claims::default()), Verdict::Stale(None));
 
     // The heartbeat response carries position 10.
-    let echoed = async {
+    let wait_for_heartbeat = async {
         while view.position() < Position(10) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), echoed).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(30), wait_for_heartbeat).await.unwrap();
     assert_eq!(view.staleness(), None, "an incomplete heartbeat must leave the view stale");
 
     // The node reported that the cluster was formed at 1,000 ms, and that its retained history

@@ -77,7 +77,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
         }
     }
 
-    count_change(ctx)?;
+    increment_change_count(ctx)?;
     Ok(Done::IdentitySet { version: command.identity.as_ref().map_or(0, |_| version + 1) })
 }
 
@@ -86,13 +86,13 @@ pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result
     for (name, KeptIdentity { mut identity, version }) in identities(ctx.tables)? {
         if identity.grants.extract_if(.., |grant| grant.tenant.as_ref() == Some(id)).count() > 0 {
             ctx.write(keys::identity(&name), &KeptIdentity { identity, version: version + 1 })?;
-            count_change(ctx)?;
+            increment_change_count(ctx)?;
         }
     }
     Ok(())
 }
 
-fn count_change(ctx: &mut Context<'_>) -> Result<(), TablesError> {
+fn increment_change_count(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let change_count = change_count(ctx.tables)? + 1;
     ctx.write(keys::identity_changes().to_vec(), &change_count)
 }
@@ -112,12 +112,14 @@ fn check_conflicts(
         }
     }
 
-    let all = identities(ctx.tables)?;
-    if all.len() >= limits::IDENTITIES_MAX && all.iter().all(|(other_name, _)| other_name != name) {
+    let existing = identities(ctx.tables)?;
+    if existing.len() >= limits::IDENTITIES_MAX
+        && existing.iter().all(|(other_name, _)| other_name != name)
+    {
         return Err(Refusal::limit("IDENTITIES_MAX", limits::IDENTITIES_MAX).into());
     }
 
-    for (other, KeptIdentity { identity: other_identity, .. }) in &all {
+    for (other, KeptIdentity { identity: other_identity, .. }) in &existing {
         if other == name {
             continue;
         }

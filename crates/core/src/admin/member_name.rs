@@ -19,8 +19,8 @@ pub use crate::command::admin::member_name::NameMember;
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
 pub fn member_names(tables: &dyn ReadTables) -> Result<BTreeMap<u64, Arc<str>>, TablesError> {
-    let all = keys::all(kind::MEMBER_NAME);
-    Ok(read_rows(tables, all, limits::MEMBERS_MAX, keys::parse_member)?.into_iter().collect())
+    let range = keys::all(kind::MEMBER_NAME);
+    Ok(read_rows(tables, range, limits::MEMBERS_MAX, keys::parse_member)?.into_iter().collect())
 }
 
 pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> Outcome {
@@ -31,7 +31,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> Outcome {
     };
 
     let names = member_names(ctx.tables)?;
-    if names.iter().any(|(member, known)| *member != command.member && known == name) {
+    if names.iter().any(|(member, stored_name)| *member != command.member && stored_name == name) {
         return Err(Refusal::AlreadyExists.into());
     }
     if !names.contains_key(&command.member) && names.len() >= limits::MEMBERS_MAX {

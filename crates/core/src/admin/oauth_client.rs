@@ -55,8 +55,8 @@ pub fn page(
         from = keys::successor(&keys::oauth_client(tenant, id));
     }
 
-    let found = read_rows(tables, (from, to), PAGE_SIZE, keys::parse_oauth_client)?;
-    Ok(found.into_iter().map(|((tenant, id), client)| (tenant, id, client)).collect())
+    let clients = read_rows(tables, (from, to), PAGE_SIZE, keys::parse_oauth_client)?;
+    Ok(clients.into_iter().map(|((tenant, id), client)| (tenant, id, client)).collect())
 }
 
 /// Creates, replaces or deletes a client, if its stored version matches the command's.
@@ -120,12 +120,12 @@ fn check_secret_conflicts(
     command: &SetOauthClient,
     client: &OauthClient,
 ) -> Result<(), Error> {
-    let all = range(keys::oauth_id(&command.id));
+    let key_range = range(keys::oauth_id(&command.id));
     let limit = limits::OAUTH_CLIENTS_MAX;
-    let others: Vec<(_, KeptOauthClient)> =
-        read_rows(ctx.tables, all, limit, keys::parse_oauth_client)?;
+    let clients_with_same_id: Vec<(_, KeptOauthClient)> =
+        read_rows(ctx.tables, key_range, limit, keys::parse_oauth_client)?;
 
-    for ((tenant, _), other) in others {
+    for ((tenant, _), other) in clients_with_same_id {
         let is_shared =
             |secret: &ApiKey| client.secrets.iter().any(|candidate| candidate.hash == secret.hash);
         if tenant != command.tenant && other.client.secrets.iter().any(is_shared) {

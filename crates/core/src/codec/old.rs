@@ -44,17 +44,17 @@ impl AlternateTags {
 
     /// Looks up the variant with the encoded `tag`. Returns its index in `variant_names`, and
     /// whether `tag` is its alternate tag. Returns `None` for an unknown tag.
-    pub(super) fn variant_index(&self, tag: u32, all: &[&str]) -> Option<(u32, bool)> {
+    pub(super) fn variant_index(&self, tag: u32, variant_names: &[&str]) -> Option<(u32, bool)> {
         let index = match tag.checked_sub(self.first_tag) {
             None => tag,
             Some(offset) if offset >= self.len() => tag - self.len(),
             Some(offset) => {
                 let variant = self.variants[offset as usize];
-                let index = all.iter().position(|name| *name == variant)?;
+                let index = variant_names.iter().position(|name| *name == variant)?;
                 return Some((index as u32, true));
             }
         };
-        ((index as usize) < all.len()).then_some((index, false))
+        ((index as usize) < variant_names.len()).then_some((index, false))
     }
 }
 

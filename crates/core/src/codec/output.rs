@@ -3,34 +3,34 @@
 /// A sink for the encoded bytes of a value.
 pub(super) trait Output: Default {
     /// An offset in the output. The default is the beginning.
-    type Mark: Copy + Default;
+    type Offset: Copy + Default;
 
     /// Creates an output with enough capacity for most values.
     fn preallocated() -> Self;
 
     /// Returns the offset of the current end of the output.
-    fn end(&self) -> Self::Mark;
+    fn end(&self) -> Self::Offset;
 
     fn push(&mut self, byte: u8);
 
     fn extend(&mut self, bytes: &[u8]);
 
     /// Appends the bytes of `other`, from the offset `start` to its end.
-    fn append(&mut self, other: &Self, since: Self::Mark);
+    fn append(&mut self, other: &Self, start: Self::Offset);
 
     /// Overwrites the byte at `offset`. At least one later byte must be nonzero, because
     /// [`ByteCounter`] ignores this call, and must still know that the output is not all zeros.
-    fn replace(&mut self, mark: Self::Mark, byte: u8);
+    fn replace(&mut self, offset: Self::Offset, byte: u8);
 
     /// Removes all bytes from `offset` on.
-    fn truncate(&mut self, mark: Self::Mark);
+    fn truncate(&mut self, offset: Self::Offset);
 
     /// Returns the number of bytes from `start` to the end, or `None` if any of them is nonzero.
-    fn zeros_since(&self, since: Self::Mark) -> Option<usize>;
+    fn zeros_since(&self, start: Self::Offset) -> Option<usize>;
 }
 
 impl Output for Vec<u8> {
-    type Mark = usize;
+    type Offset = usize;
 
     fn preallocated() -> Self {
         Self::with_capacity(512)
@@ -48,20 +48,20 @@ impl Output for Vec<u8> {
         self.extend_from_slice(bytes);
     }
 
-    fn append(&mut self, other: &Self, since: usize) {
-        self.extend_from_slice(&other[since..]);
+    fn append(&mut self, other: &Self, start: usize) {
+        self.extend_from_slice(&other[start..]);
     }
 
-    fn replace(&mut self, mark: usize, byte: u8) {
-        self[mark] = byte;
+    fn replace(&mut self, offset: usize, byte: u8) {
+        self[offset] = byte;
     }
 
-    fn truncate(&mut self, mark: usize) {
-        self.truncate(mark);
+    fn truncate(&mut self, offset: usize) {
+        self.truncate(offset);
     }
 
-    fn zeros_since(&self, since: usize) -> Option<usize> {
-        let bytes = &self[since..];
+    fn zeros_since(&self, start: usize) -> Option<usize> {
+        let bytes = &self[start..];
         bytes.iter().all(|byte| *byte == 0).then_some(bytes.len())
     }
 }
@@ -75,7 +75,7 @@ pub(super) struct ByteCounter {
 }
 
 impl Output for ByteCounter {
-    type Mark = Self;
+    type Offset = Self;
 
     fn preallocated() -> Self {
         Self::default()
@@ -95,18 +95,18 @@ impl Output for ByteCounter {
         self.nonzero_writes += usize::from(bytes.iter().any(|byte| *byte != 0));
     }
 
-    fn append(&mut self, other: &Self, since: Self) {
-        self.bytes += other.bytes - since.bytes;
-        self.nonzero_writes += other.nonzero_writes - since.nonzero_writes;
+    fn append(&mut self, other: &Self, start: Self) {
+        self.bytes += other.bytes - start.bytes;
+        self.nonzero_writes += other.nonzero_writes - start.nonzero_writes;
     }
 
     fn replace(&mut self, _: Self, _: u8) {}
 
-    fn truncate(&mut self, mark: Self) {
-        *self = mark;
+    fn truncate(&mut self, offset: Self) {
+        *self = offset;
     }
 
-    fn zeros_since(&self, since: Self) -> Option<usize> {
-        (self.nonzero_writes == since.nonzero_writes).then(|| self.bytes - since.bytes)
+    fn zeros_since(&self, start: Self) -> Option<usize> {
+        (self.nonzero_writes == start.nonzero_writes).then(|| self.bytes - start.bytes)
     }
 }

@@ -56,7 +56,7 @@ impl Writer {
         Self { bytes, compact: is_compact.then(DeltaBase::default) }
     }
 
-    fn leb128(&mut self, mut number: u64) {
+    fn write_varint(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.bytes.push(number as u8 | 0x80);
             number >>= 7;
@@ -80,24 +80,24 @@ impl<'a> Reader<'a> {
         PlainError { problem, remaining: self.rest.len() }
     }
 
-    fn bytes(&mut self, len: usize) -> Result<&'a [u8], PlainError> {
+    fn read_bytes(&mut self, len: usize) -> Result<&'a [u8], PlainError> {
         let (bytes, remaining) =
             self.rest.split_at_checked(len).ok_or(self.error("it is truncated"))?;
         self.rest = remaining;
         Ok(bytes)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], PlainError> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], PlainError> {
         let (bytes, remaining) =
             self.rest.split_first_chunk().ok_or(self.error("it is truncated"))?;
         self.rest = remaining;
         Ok(*bytes)
     }
 
-    fn leb128(&mut self, bits: u32) -> Result<u64, PlainError> {
+    fn read_varint(&mut self, bits: u32) -> Result<u64, PlainError> {
         let mut number = 0;
         for shift in (0..bits).step_by(7) {
-            let [byte] = self.array()?;
+            let [byte] = self.read_array()?;
             number |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
                 return Ok(number);
@@ -106,20 +106,20 @@ impl<'a> Reader<'a> {
         Err(self.error("unterminated varint"))
     }
 
-    fn len(&mut self) -> Result<usize, PlainError> {
+    fn read_len(&mut self) -> Result<usize, PlainError> {
         // The cast is harmless, because callers check the length against the remaining bytes.
-        self.leb128(u32::BITS).map(|len| len as usize)
+        self.read_varint(u32::BITS).map(|len| len as usize)
     }
 
-    fn text(&mut self) -> Result<&'a str, PlainError> {
-        let len = self.len()?;
-        let bytes = self.bytes(len)?;
+    fn read_str(&mut self) -> Result<&'a str, PlainError> {
+        let len = self.read_len()?;
+        let bytes = self.read_bytes(len)?;
         std::str::from_utf8(bytes).map_err(|_| self.error("text that is not UTF-8"))
     }
 }
 
 fn write_bytes(bytes: &[u8], to: &mut Writer) {
-    to.leb128(bytes.len() as u64);
+    to.write_varint(bytes.len() as u64);
     to.bytes.extend_from_slice(bytes);
 }
 
@@ -158,7 +158,7 @@ macro_rules! plain {
 }
 pub(crate) use plain;
 
-macro_rules! numbers {
+macro_rules! impl_fixed_width {
     ($($number:ty),*) => {$(
         impl Plain for $number {
             fn write(&self, to: &mut Writer) {
@@ -171,24 +171,24 @@ macro_rules! numbers {
         }
     )*};
 }
-numbers!(u16, u32);
+impl_fixed_width!(u16, u32);
 
 impl Plain for u64 {
     fn write(&self, to: &mut Writer) {
-        if to.compact.is_some() { to.leb128(*self) } else { self.to_le_bytes().write(to) }
+        if to.compact.is_some() { to.write_varint(*self) } else { self.to_le_bytes().write(to) }
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
         if from.compact.is_some() {
-            from.leb128(Self::BITS)
+            from.read_varint(Self::BITS)
         } else {
-            from.array().map(Self::from_le_bytes)
+            from.read_array().map(Self::from_le_bytes)
         }
     }
 }
 
 /// Implements [`Plain`] for numbers that the compact variant stores as deltas.
-macro_rules! differences {
+macro_rules! impl_delta_encoded {
     ($($name:ident from $last:ident),*) => {$(
         impl Plain for $name {
             fn write(&self, to: &mut Writer) {
@@ -207,9 +207,9 @@ macro_rules! differences {
         }
     )*};
 }
-differences!(UnixMs from instant, Position from position);
+impl_delta_encoded!(UnixMs from instant, Position from position);
 
-macro_rules! wrapped {
+macro_rules! impl_newtypes {
     ($($name:ident),*) => {$(
         impl Plain for $name {
             fn write(&self, to: &mut Writer) {
@@ -222,9 +222,9 @@ macro_rules! wrapped {
         }
     )*};
 }
-wrapped!(Generation, DurationMs, Kid, SecretDigest, RequestId, FamilyId);
+impl_newtypes!(Generation, DurationMs, Kid, SecretDigest, RequestId, FamilyId);
 
-macro_rules! names {
+macro_rules! impl_identifiers {
     ($($name:ident),*) => {$(
         impl Plain for $name {
             fn write(&self, to: &mut Writer) {
@@ -238,7 +238,7 @@ macro_rules! names {
         }
     )*};
 }
-names!(SubjectId, ClientId, DeviceId, SessionId, GrantId);
+impl_identifiers!(SubjectId, ClientId, DeviceId, SessionId, GrantId);
 
 impl Plain for Grace {
     fn write(&self, to: &mut Writer) {
@@ -256,7 +256,7 @@ impl<const N: usize> Plain for [u8; N] {
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        from.array()
+        from.read_array()
     }
 }
 
@@ -266,7 +266,7 @@ impl Plain for Arc<str> {
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        from.text().map(Arc::from)
+        from.read_str().map(Arc::from)
     }
 }
 
@@ -276,13 +276,13 @@ impl Plain for Bytes {
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        let len = from.len()?;
-        from.bytes(len).map(Bytes::copy_from_slice)
+        let len = from.read_len()?;
+        from.read_bytes(len).map(Bytes::copy_from_slice)
     }
 
     fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
-        let len = from.len()?;
-        from.bytes(len).map(drop)
+        let len = from.read_len()?;
+        from.read_bytes(len).map(drop)
     }
 }
 
@@ -295,7 +295,7 @@ impl<T: Plain> Plain for Option<T> {
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        match from.array()? {
+        match from.read_array()? {
             [0] => Ok(None),
             [1] => T::read(from).map(Some),
             _ => Err(from.error("invalid option tag")),
@@ -303,20 +303,20 @@ impl<T: Plain> Plain for Option<T> {
     }
 
     fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
-        if from.array()? == [0] { Ok(()) } else { T::skip(from) }
+        if from.read_array()? == [0] { Ok(()) } else { T::skip(from) }
     }
 }
 
 impl<T: Plain> Plain for Vec<T> {
     fn write(&self, to: &mut Writer) {
-        to.leb128(self.len() as u64);
+        to.write_varint(self.len() as u64);
         for value in self {
             value.write(to);
         }
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        let len = from.len()?;
+        let len = from.read_len()?;
         // Each element takes at least one byte, so a larger length is corrupt. Rejecting it here
         // prevents a huge allocation.
         if len > from.rest.len() {
@@ -331,7 +331,7 @@ impl<T: Plain> Plain for Vec<T> {
     }
 
     fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
-        (0..from.len()?).try_for_each(|_| T::skip(from))
+        (0..from.read_len()?).try_for_each(|_| T::skip(from))
     }
 }
 
@@ -365,13 +365,13 @@ macro_rules! rare {
 }
 pub(crate) use rare;
 
-pub(crate) fn write_rare<T: Serialize>(value: &T, to: &mut Writer) {
+pub(crate) fn write_with_serde<T: Serialize>(value: &T, to: &mut Writer) {
     write_bytes(&super::encode(value), to);
 }
 
-pub(crate) fn read_rare<T: DeserializeOwned>(from: &mut Reader<'_>) -> Result<T, PlainError> {
-    let len = from.len()?;
-    let bytes = from.bytes(len)?;
+pub(crate) fn read_with_serde<T: DeserializeOwned>(from: &mut Reader<'_>) -> Result<T, PlainError> {
+    let len = from.read_len()?;
+    let bytes = from.read_bytes(len)?;
     super::decode(bytes, len).map_err(|_| from.error("not a value of this kind"))
 }
 
@@ -391,7 +391,7 @@ mod tests {
     }
     plain!(Row { at, kid, digest, client, device, attributes, payload });
 
-    fn row(payload: usize) -> Row {
+    fn row(payload_len: usize) -> Row {
         Row {
             at: UnixMs(1_700_000_000_000),
             kid: Kid(3),
@@ -399,7 +399,7 @@ mod tests {
             client: ClientId::new("web").unwrap(),
             device: Some(DeviceId::new("größe").unwrap()),
             attributes: vec![("amr".into(), "otp".into()), ("acr".into(), "".into())],
-            payload: vec![9; payload].into(),
+            payload: vec![9; payload_len].into(),
         }
     }
 
@@ -413,20 +413,21 @@ mod tests {
     fn compact_numbers_round_trip_in_any_order() {
         let edges = [0, 1, 127, 128, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX];
         let pairs = edges.iter().flat_map(|a| edges.iter().flat_map(move |b| [*a, *b]));
-        let all: Vec<_> = pairs.map(|value| (value, (UnixMs(value), Position(!value)))).collect();
+        let values: Vec<_> =
+            pairs.map(|value| (value, (UnixMs(value), Position(!value)))).collect();
 
         let mut writer = Writer::new(Vec::new(), true);
-        all.write(&mut writer);
-        assert_eq!(Plain::read(&mut Reader::new(&writer.bytes, true)), Ok(all));
+        values.write(&mut writer);
+        assert_eq!(Plain::read(&mut Reader::new(&writer.bytes, true)), Ok(values));
     }
 
     #[test]
     fn rows_round_trip() {
         // The length's varint grows by one byte at 128 and at 16,384.
-        for payload in [0, 1, 127, 128, 16_383, 16_384, 70_000] {
-            let bytes = encode_row(&row(payload));
+        for payload_len in [0, 1, 127, 128, 16_383, 16_384, 70_000] {
+            let bytes = encode_row(&row(payload_len));
             let mut reader = Reader::new(&bytes, false);
-            assert_eq!(Row::read(&mut reader).unwrap(), row(payload));
+            assert_eq!(Row::read(&mut reader).unwrap(), row(payload_len));
             assert!(reader.rest.is_empty());
         }
     }
@@ -454,10 +455,17 @@ mod tests {
         assert_eq!(error_message(&[1, 1, b'\n']), "invalid identifier, 0 bytes before the end");
         assert_eq!(error_message(&[1, 0]), "invalid identifier, 0 bytes before the end");
 
-        let endless = [1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
-        assert_eq!(error_message(&endless), "unterminated varint, 1 bytes before the end");
+        let unterminated_varint = [1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
+        assert_eq!(
+            error_message(&unterminated_varint),
+            "unterminated varint, 1 bytes before the end"
+        );
 
-        let huge = Vec::<u64>::read(&mut Reader::new(&[0xff, 0xff, 0xff, 0x7f, 0, 0], false));
-        assert_eq!(huge.unwrap_err().to_string(), "it is truncated, 2 bytes before the end");
+        let oversized_list =
+            Vec::<u64>::read(&mut Reader::new(&[0xff, 0xff, 0xff, 0x7f, 0, 0], false));
+        assert_eq!(
+            oversized_list.unwrap_err().to_string(),
+            "it is truncated, 2 bytes before the end"
+        );
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn read<'de, T: Deserialize<'de>>(
 ) -> Result<(T, usize), FormError> {
     let mut reader = Reader {
         input: bytes,
-        later: None,
+        trailer: None,
         has_field_counts: form == Form::Counted,
         list_depth: 0,
     };
@@ -39,7 +39,7 @@ struct Reader<'de> {
     /// In the legacy forms, the unread part of the trailer: the bytes after a value that hold the
     /// fields added by newer releases. `None` if there is no trailer, or its start is not known
     /// yet.
-    later: Option<&'de [u8]>,
+    trailer: Option<&'de [u8]>,
     has_field_counts: bool,
     /// The current nesting depth of lists.
     list_depth: u32,
@@ -47,14 +47,14 @@ struct Reader<'de> {
 
 impl<'de> Reader<'de> {
     fn number<T: bincode::Decode<()>>(&mut self) -> Result<T, FormError> {
-        let (value, read) =
+        let (value, bytes_read) =
             bincode::decode_from_slice(self.input, BINCODE_CONFIG).map_err(de::Error::custom)?;
-        self.input = &self.input[read..];
+        self.input = &self.input[bytes_read..];
         Ok(value)
     }
 
-    fn bytes(&mut self) -> Result<&'de [u8], FormError> {
-        let len = self.len()?;
+    fn read_bytes(&mut self) -> Result<&'de [u8], FormError> {
+        let len = self.read_len()?;
         let (bytes, rest) = self.input.split_at(len);
         self.input = rest;
         Ok(bytes)
@@ -62,7 +62,7 @@ impl<'de> Reader<'de> {
 
     /// Reads a length. Each element has at least one byte, so a length that exceeds the remaining
     /// bytes is an error.
-    fn len(&mut self) -> Result<usize, FormError> {
+    fn read_len(&mut self) -> Result<usize, FormError> {
         let len = usize::try_from(self.number::<u64>()?).unwrap_or(usize::MAX);
         if len > self.input.len() {
             return Err(FormError::Message("it is truncated".to_owned()));
@@ -70,8 +70,8 @@ impl<'de> Reader<'de> {
         Ok(len)
     }
 
-    fn text(&mut self) -> Result<&'de str, FormError> {
-        std::str::from_utf8(self.bytes()?).map_err(de::Error::custom)
+    fn read_str(&mut self) -> Result<&'de str, FormError> {
+        std::str::from_utf8(self.read_bytes()?).map_err(de::Error::custom)
     }
 
     /// Decodes a value whose added fields are stored in a trailer, after all original fields. This
@@ -79,19 +79,19 @@ impl<'de> Reader<'de> {
     /// been read.
     fn read_extended<T: Deserialize<'de>>(&mut self) -> Result<T, FormError> {
         let start = self.input;
-        let outer = self.later.take();
+        let outer_trailer = self.trailer.take();
 
         // The first pass only finds the trailer.
         T::deserialize(&mut *self)?;
-        self.later = Some(std::mem::replace(&mut self.input, start));
+        self.trailer = Some(std::mem::replace(&mut self.input, start));
 
         // The second pass reads the added fields from the trailer. The input continues after it.
         let value = T::deserialize(&mut *self)?;
-        self.input = std::mem::replace(&mut self.later, outer).unwrap_or_default();
+        self.input = std::mem::replace(&mut self.trailer, outer_trailer).unwrap_or_default();
         Ok(value)
     }
 
-    fn fields(
+    fn begin_struct(
         &mut self,
         structure: &'static str,
         names: &'static [&'static str],
@@ -105,10 +105,10 @@ impl<'de> Reader<'de> {
         Ok(Fields {
             reader: self,
             structure,
-            later: later_fields(structure),
+            added_fields: later_fields(structure),
             names,
             count,
-            next: 0,
+            next_index: 0,
         })
     }
 }
@@ -133,7 +133,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     );
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
-        visitor.visit_borrowed_str(self.text()?)
+        visitor.visit_borrowed_str(self.read_str()?)
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
@@ -141,7 +141,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
-        visitor.visit_borrowed_bytes(self.bytes()?)
+        visitor.visit_borrowed_bytes(self.read_bytes()?)
     }
 
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
@@ -173,7 +173,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
-        let remaining = self.len()?;
+        let remaining = self.read_len()?;
         self.list_depth += 1;
         if self.list_depth > LIST_DEPTH_MAX {
             return Err(FormError::Message("it is nested too deeply".to_owned()));
@@ -207,7 +207,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, FormError> {
-        visitor.visit_seq(self.fields(name, fields)?)
+        visitor.visit_seq(self.begin_struct(name, fields)?)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -264,11 +264,11 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
 struct Fields<'a, 'de> {
     reader: &'a mut Reader<'de>,
     structure: &'static str,
-    later: &'static [(&'static str, Level)],
+    added_fields: &'static [(&'static str, Level)],
     names: &'static [&'static str],
     /// The number of fields in the input.
     count: usize,
-    next: usize,
+    next_index: usize,
 }
 
 impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
@@ -279,40 +279,40 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
         seed: T,
     ) -> Result<Option<T::Value>, FormError> {
         let reader = &mut *self.reader;
-        let index = self.next;
+        let index = self.next_index;
         let Some(name) = self.names.get(index) else { return Ok(None) };
-        self.next += 1;
+        self.next_index += 1;
 
         // Original fields, and all fields that form 3 has stored, come from the main input.
-        let since = self.later.iter().find(|(field, _)| field == name);
-        let since = since.filter(|_| !reader.has_field_counts);
-        if since.is_none() && index < self.count {
-            let before = reader.input;
+        let added_field = self.added_fields.iter().find(|(field, _)| field == name);
+        let added_field = added_field.filter(|_| !reader.has_field_counts);
+        if added_field.is_none() && index < self.count {
+            let input_before = reader.input;
             let value = seed.deserialize(&mut *reader)?;
 
             // A nested structure that is `None` still has a zero byte in the trailer. Skip that
             // byte.
-            if let Some(later) = reader.later
-                && before.len() - reader.input.len() == 1
-                && before[0] == 0
+            if let Some(trailer) = reader.trailer
+                && input_before.len() - reader.input.len() == 1
+                && input_before[0] == 0
                 && old::contains_later_field(self.structure, name)
             {
-                let main_input = std::mem::replace(&mut reader.input, later);
+                let main_input = std::mem::replace(&mut reader.input, trailer);
                 reader.number::<bool>()?;
-                reader.later = Some(std::mem::replace(&mut reader.input, main_input));
+                reader.trailer = Some(std::mem::replace(&mut reader.input, main_input));
             }
             return Ok(Some(value));
         }
 
         // Any other field comes from the trailer if it is stored there, and otherwise gets its
         // default value.
-        let later = reader.later.take();
-        let later_input =
-            later.filter(|_| since.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX));
-        let main_input = std::mem::replace(&mut reader.input, later_input.unwrap_or(&ZEROS));
+        let trailer = reader.trailer.take();
+        let trailer_input = trailer
+            .filter(|_| added_field.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX));
+        let main_input = std::mem::replace(&mut reader.input, trailer_input.unwrap_or(&ZEROS));
         let value = seed.deserialize(&mut *reader)?;
         let rest = std::mem::replace(&mut reader.input, main_input);
-        reader.later = if later_input.is_some() { Some(rest) } else { later };
+        reader.trailer = if trailer_input.is_some() { Some(rest) } else { trailer };
         Ok(Some(value))
     }
 }
@@ -359,6 +359,6 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, FormError> {
-        visitor.visit_seq(self.reader.fields(self.name, fields)?)
+        visitor.visit_seq(self.reader.begin_struct(self.name, fields)?)
     }
 }

@@ -157,9 +157,9 @@ fn truncated_or_corrupt_input_never_panics() {
 
             // Corrupt input may still decode, so the result is ignored.
             for corrupt_byte in [0, 1, 2, 3, 127, 250, 251, 252, 253, 255] {
-                let mut changed = bytes.clone();
-                changed[len] = corrupt_byte;
-                let _ = read::<now::Outer>(&changed);
+                let mut corrupted = bytes.clone();
+                corrupted[len] = corrupt_byte;
+                let _ = read::<now::Outer>(&corrupted);
             }
         }
 
@@ -175,8 +175,8 @@ fn list_nesting_depth_is_limited() {
     #[derive(Debug, Serialize, Deserialize)]
     struct Nested(Vec<Nested>);
 
-    let deep = |depth| (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]));
-    assert!(read::<Nested>(&encode(&deep(15))).is_ok());
-    let refused = read::<Nested>(&encode(&deep(16))).unwrap_err();
-    assert!(matches!(refused, DecodeError::Malformed(_)), "{refused}");
+    let nested_list = |depth| (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]));
+    assert!(read::<Nested>(&encode(&nested_list(15))).is_ok());
+    let error = read::<Nested>(&encode(&nested_list(16))).unwrap_err();
+    assert!(matches!(error, DecodeError::Malformed(_)), "{error}");
 }

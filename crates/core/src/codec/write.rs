@@ -31,13 +31,13 @@ pub(super) fn write<O: Output>(
     }
     result.expect("stored types use only supported serde features");
 
-    let Writer { mut bytes, later, has_field_counts, level } = writer;
+    let Writer { mut bytes, trailer, has_field_counts, level } = writer;
     let form = if has_field_counts {
         Form::Counted
-    } else if is_all_zeros(&later) {
+    } else if is_all_zeros(&trailer) {
         Form::First
     } else {
-        bytes.append(&later, O::Mark::default());
+        bytes.append(&trailer, O::Offset::default());
         Form::Extended
     };
     EncodedValue { form, bytes, level }
@@ -47,7 +47,7 @@ struct Writer<O> {
     bytes: O,
     /// In forms 1 and 2, buffers the fields that newer releases have added. They are appended after
     /// the original fields of the enclosing value.
-    later: O,
+    trailer: O,
     has_field_counts: bool,
     level: Level,
 }
@@ -71,7 +71,7 @@ impl<O: Output> Writer<O> {
     fn new(header_len: usize, has_field_counts: bool) -> Self {
         let mut bytes = O::preallocated();
         (0..header_len).for_each(|_| bytes.push(0));
-        Self { bytes, later: O::default(), has_field_counts, level: Level::FIRST }
+        Self { bytes, trailer: O::default(), has_field_counts, level: Level::FIRST }
     }
 
     fn number(&mut self, value: impl bincode::Encode) -> Result<(), FormError> {
@@ -79,7 +79,7 @@ impl<O: Output> Writer<O> {
             .map_err(ser::Error::custom)
     }
 
-    fn fields(&mut self, structure: &'static str) -> Fields<'_, O> {
+    fn begin_struct(&mut self, structure: &'static str) -> Fields<'_, O> {
         let count_offset = self.bytes.end();
         if self.has_field_counts {
             // Reserve a byte for the field count.
@@ -87,8 +87,8 @@ impl<O: Output> Writer<O> {
         }
 
         let end = self.bytes.end();
-        let later = later_fields(structure);
-        Fields { writer: self, structure, later, count_offset, field_count: 0, end }
+        let added_fields = later_fields(structure);
+        Fields { writer: self, structure, added_fields, count_offset, field_count: 0, end }
     }
 }
 
@@ -183,12 +183,12 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
 
         // This variant has a trailer of its own. If any field in the trailer is set, append the
         // trailer, and signal that with the alternate tag.
-        let outer = std::mem::take(&mut self.later);
+        let outer_trailer = std::mem::take(&mut self.trailer);
         value.serialize(&mut *self)?;
-        let later = std::mem::replace(&mut self.later, outer);
-        if !is_all_zeros(&later) {
+        let trailer = std::mem::replace(&mut self.trailer, outer_trailer);
+        if !is_all_zeros(&trailer) {
             self.bytes.replace(start, alternate_tag);
-            self.bytes.append(&later, O::Mark::default());
+            self.bytes.append(&trailer, O::Offset::default());
         }
         Ok(())
     }
@@ -223,7 +223,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
     }
 
     fn serialize_struct(self, name: &'static str, _: usize) -> Result<Fields<'a, O>, FormError> {
-        Ok(self.fields(name))
+        Ok(self.begin_struct(name))
     }
 
     fn serialize_struct_variant(
@@ -234,7 +234,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         _: usize,
     ) -> Result<Fields<'a, O>, FormError> {
         self.serialize_unit_variant(enumeration, index, variant)?;
-        Ok(self.fields(variant))
+        Ok(self.begin_struct(variant))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -267,13 +267,13 @@ elements!(
 struct Fields<'a, O: Output> {
     writer: &'a mut Writer<O>,
     structure: &'static str,
-    later: &'static [(&'static str, Level)],
+    added_fields: &'static [(&'static str, Level)],
     /// In form 3, the offset of the byte that holds the field count.
-    count_offset: O::Mark,
+    count_offset: O::Offset,
     field_count: u8,
     /// The offset after the last field that has a non-default value. Form 3 drops the fields after
     /// it.
-    end: O::Mark,
+    end: O::Offset,
 }
 
 impl<O: Output> Fields<'_, O> {
@@ -284,18 +284,18 @@ impl<O: Output> Fields<'_, O> {
         self.field_count += 1;
 
         // In forms 1 and 2, an original field stays where it was written.
-        let since = self.later.iter().find(|(field, _)| *field == name);
-        if since.is_none() && !writer.has_field_counts {
+        let added_field = self.added_fields.iter().find(|(field, _)| *field == name);
+        if added_field.is_none() && !writer.has_field_counts {
             let has_later_field =
-                !self.later.is_empty() && old::contains_later_field(self.structure, name);
+                !self.added_fields.is_empty() && old::contains_later_field(self.structure, name);
             if has_later_field && writer.bytes.zeros_since(start) == Some(1) {
-                writer.later.push(0);
+                writer.trailer.push(0);
             }
             return Ok(());
         }
 
         let is_set = writer.bytes.zeros_since(start).is_none();
-        if is_set && let Some((_, level)) = since {
+        if is_set && let Some((_, level)) = added_field {
             writer.level = writer.level.max(*level);
         }
 
@@ -310,8 +310,8 @@ impl<O: Output> Fields<'_, O> {
 
         // In forms 1 and 2, an added field moves to the trailer. A field that is too new for these
         // forms is dropped if it has its default value, and requires form 3 otherwise.
-        if since.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX) {
-            writer.later.append(&writer.bytes, start);
+        if added_field.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX) {
+            writer.trailer.append(&writer.bytes, start);
         } else if is_set {
             return Err(FormError::NeedsCountedForm);
         }

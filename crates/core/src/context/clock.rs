@@ -134,7 +134,7 @@ pub(crate) fn without_recent_jump(
 /// Returns whether the sweep must keep this row while a recent clock jump may still be undone.
 /// Without the row, a revoked token or a used one-time proof would be accepted after the
 /// correction.
-pub(crate) fn outlasts_jump(level: Level, key: &[u8]) -> bool {
+pub(crate) fn must_outlast_jump(level: Level, key: &[u8]) -> bool {
     level >= Level::OF_LATE_CLOCK_CORRECTION
         && matches!(key[0], kind::DENIED | kind::SEEN | kind::FEED)
 }
@@ -159,9 +159,9 @@ pub(crate) fn earliest_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
 
 /// Advances the clock to an entry's timestamp, and records a jump if the gap is large. `ctx` must
 /// be the context of that entry.
-pub(crate) fn advance(ctx: &mut Context<'_>, stamp: UnixMs) -> RowsResult<()> {
+pub(crate) fn advance(ctx: &mut Context<'_>, timestamp: UnixMs) -> RowsResult<()> {
     let from = ctx.now;
-    ctx.now = from.max(stamp);
+    ctx.now = from.max(timestamp);
 
     if ctx.level >= Level::OF_CLOCK && ctx.now.since(from) > JUMP_THRESHOLD {
         let doubted_until = ctx.now.plus(JUMP_DOUBT_PERIOD);
@@ -169,9 +169,9 @@ pub(crate) fn advance(ctx: &mut Context<'_>, stamp: UnixMs) -> RowsResult<()> {
 
         // If a larger jump is still in its doubt period, keep its record and only extend the
         // period. That jump can then be undone even after all nodes have restarted again.
-        let larger = Jump::last(ctx.tables)?
+        let larger_jump = Jump::last(ctx.tables)?
             .filter(|last| last.is_doubted(from) && last.span() >= jump.span());
-        record_jump(ctx, larger.map_or(jump, |last| Jump { doubted_until, ..last }))?;
+        record_jump(ctx, larger_jump.map_or(jump, |last| Jump { doubted_until, ..last }))?;
     }
     Ok(())
 }

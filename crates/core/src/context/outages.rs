@@ -44,10 +44,10 @@ pub(crate) struct Interruptions {
 
 impl Interruptions {
     /// Adds an interruption that has just ended. Evicts the oldest if the list is full.
-    pub(crate) fn push(&mut self, ended: Interruption) {
+    pub(crate) fn push(&mut self, interruption: Interruption) {
         match self.periods.last_mut() {
-            Some(last) if last.to == ended.from => last.to = ended.to,
-            _ => self.periods.push(ended),
+            Some(last) if last.to == interruption.from => last.to = interruption.to,
+            _ => self.periods.push(interruption),
         }
 
         if self.periods.len() > INTERRUPTIONS_MAX {

@@ -119,14 +119,14 @@ fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     let mut scanned = 0;
     let mut after = None;
     loop {
-        let found = scan(rows.tables, index, after, 1_000)?;
-        let Some(last) = found.last().copied() else { return Ok(roster) };
-        scanned += found.len();
+        let page = scan(rows.tables, index, after, 1_000)?;
+        let Some(last) = page.last().copied() else { return Ok(roster) };
+        scanned += page.len();
         if scanned > limits::ROSTER_SEARCH_MAX {
             return Err(Refusal::limit("ROSTER_SEARCH_MAX", limits::ROSTER_SEARCH_MAX).into());
         }
 
-        for IndexedFamily { created, family } in found {
+        for IndexedFamily { created, family } in page {
             if !matches!(member_state(rows, created, family)?, MemberState::Ended) {
                 roster.members.push((created, family));
             }
@@ -199,8 +199,8 @@ fn enforce_cap(
     let mut evicted = Vec::new();
     let mut recently_expired = Vec::new();
     let mut active_count = 0;
-    let earlier = plan.evicted.iter().chain(&plan.recently_expired);
-    let mut write_cost = Work::written(earlier.map(|(_, loaded)| loaded.bytes.len()).sum());
+    let already_planned = plan.evicted.iter().chain(&plan.recently_expired);
+    let mut write_cost = Work::written(already_planned.map(|(_, loaded)| loaded.bytes.len()).sum());
 
     for entry in std::mem::take(&mut loaded_roster.roster.members).into_iter().rev() {
         match member_state(rows, entry.0, entry.1)? {
@@ -267,10 +267,10 @@ impl EvictionPlan {
         id: &TenantId,
         family: FamilyId,
     ) -> RowsResult<Vec<FamilyId>> {
-        let by = ctx.revocation(RevocationCause::Evicted, None);
+        let revocation = ctx.revocation(RevocationCause::Evicted, None);
         let evicted = self.evicted.iter().map(|(family, _)| *family).collect();
         for (family, mut loaded) in self.evicted.into_iter().chain(self.recently_expired) {
-            super::revoke::mark_revoked(ctx, id, family, &mut loaded, by.clone());
+            super::revoke::mark_revoked(ctx, id, family, &mut loaded, revocation.clone());
         }
 
         for LoadedRoster { key, old, mut roster } in self.rosters {
@@ -295,12 +295,12 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], row: &Bytes) -> RowsResul
     let Some((id, _)) = keys::split_tenant(key) else { return Ok(VisitResult::Remove) };
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
 
-    let before = roster.members.len();
+    let old_len = roster.members.len();
     prune_roster(ctx.tenant_rows(&tenant), &mut roster)?;
     if roster.members.is_empty() {
         return Ok(VisitResult::Remove);
     }
 
-    let changed = (roster.members.len() < before).then(|| encode(&roster));
-    Ok(VisitResult::Later(next_visit(ctx.now), changed))
+    let new_value = (roster.members.len() < old_len).then(|| encode(&roster));
+    Ok(VisitResult::Later(next_visit(ctx.now), new_value))
 }

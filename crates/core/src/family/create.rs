@@ -59,14 +59,18 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
         row.expires_at = row.expires_at.min(parent_expiry(ctx.tenant_rows(tenant), parent)?);
         row.idle_expires_at = row.idle_expires_at.min(row.expires_at);
     }
-    row.check();
+    row.assert_invariants();
 
     // Refuse a family that would be suspended or revoked from the start.
-    if let Some(by) = roots::suspended_by(ctx.tenant_rows(tenant), &row.roots(command.family))? {
-        return Err(Refusal::Suspended(by).into());
+    if let Some(suspension) =
+        roots::suspended_by(ctx.tenant_rows(tenant), &row.roots(command.family))?
+    {
+        return Err(Refusal::Suspended(suspension).into());
     }
-    if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &row.roots(command.family))? {
-        return Err(by.refusal().into());
+    if let Some(revocation) =
+        roots::revoked_by(ctx.tenant_rows(tenant), &row.roots(command.family))?
+    {
+        return Err(revocation.refusal().into());
     }
     if let Some((_, code)) = &code {
         predicate::check_code(ctx.tenant_rows(tenant), &code.row, command.family, &row)?;
@@ -90,10 +94,10 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
 
     // Only an imported token has an issue time. A logout after that time also applies to it.
     if let Some(issued_at) = command.issued_at
-        && let Some(by) =
+        && let Some(revocation) =
             import::revoked_since(ctx.tenant_rows(tenant), command.family, &row, issued_at)?
     {
-        return Err(Refusal::Revoked(by).into());
+        return Err(Refusal::Revoked(revocation).into());
     }
 
     let evictions = cap::plan_evictions(ctx.tenant_rows(tenant), command)?;
@@ -150,9 +154,9 @@ fn check_id_is_free(
     // that code has been replayed since, the family is revoked before it is created.
     if ctx.level >= Level::OF_REPLAYED_CODES
         && code.is_none()
-        && let Some(by) = denial::find_code_replay(ctx.tenant_rows(tenant), *family)?
+        && let Some(revocation) = denial::find_code_replay(ctx.tenant_rows(tenant), *family)?
     {
-        return Err(Refusal::Revoked(by).into());
+        return Err(Refusal::Revoked(revocation).into());
     }
     Ok(())
 }
@@ -161,20 +165,20 @@ fn check_id_is_free(
 /// checks the parent for revocation together with the other roots.
 fn parent_expiry(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error> {
     let mut next = Some(parent);
-    let mut end = None;
+    let mut direct_parent_expiry = None;
     for _ in 0..limits::PARENTS_MAX {
         let Some(family) = next else { break };
         // A parent that does not exist has ended, and so have its children.
         let Some(row) = rows.tables.get(&keys::family(rows.id(), family))? else {
-            return Ok(end.unwrap_or(rows.now));
+            return Ok(direct_parent_expiry.unwrap_or(rows.now));
         };
         let row = FamilyRow::decode(&row)?;
-        end = end.or(Some(row.expires_at));
+        direct_parent_expiry = direct_parent_expiry.or(Some(row.expires_at));
         next = row.links.parent;
     }
 
     match next {
-        None => Ok(end.unwrap_or(rows.now)),
+        None => Ok(direct_parent_expiry.unwrap_or(rows.now)),
         Some(_) => Err(Refusal::limit("PARENTS_MAX", limits::PARENTS_MAX).into()),
     }
 }

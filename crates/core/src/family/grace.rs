@@ -25,7 +25,11 @@ use crate::tenant::TenantRows;
 
 /// Returns the effective start of the grace of the most recently spent token. The lifetime of the
 /// sealed successor starts then, too. Without an interruption, this is the time of the rotation.
-pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> RowsResult<UnixMs> {
+pub(super) fn effective_start(
+    rows: TenantRows<'_>,
+    family: FamilyId,
+    row: &FamilyRow,
+) -> RowsResult<UnixMs> {
     let rotated_at = row.head.made_at;
     // Reading the level is unmetered, so that a command costs the same as in older releases.
     if !rotated_at.passed(row.grace.time(), rows.now)
@@ -35,17 +39,17 @@ pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> 
     }
 
     let mut interruptions = outages::latest(rows.tables)?.periods;
-    let mut suspended = suspensions(rows, family, row)?;
+    let mut suspension_periods = suspensions(rows, family, row)?;
 
     // Ignore periods that end after `rows.now`. After a clock jump, a rotation is also evaluated at
     // the time without the jump, and that evaluation must not treat the jump as an outage.
     interruptions.retain(|period| rotated_at < period.to && period.to <= rows.now);
-    suspended.retain(|period| period.to <= rows.now);
+    suspension_periods.retain(|period| period.to <= rows.now);
 
     for outage in &mut interruptions {
         outage.to = outage.to.plus(recovery_allowance(row.grace.time())).min(rows.now);
     }
-    interruptions.extend(suspended);
+    interruptions.extend(suspension_periods);
     Ok(start_after(rotated_at, row.grace.time(), interruptions))
 }
 
@@ -63,13 +67,13 @@ pub(super) fn erase_old_seal(
     family: FamilyId,
     row: &mut FamilyRow,
 ) -> RowsResult<bool> {
-    let is_old = row.head.seal.is_some()
+    let has_expired = row.head.seal.is_some()
         && rows.now >= row.seal_ends_at(row.head.made_at)
-        && rows.now >= row.seal_ends_at(start(rows, family, row)?);
-    if is_old {
+        && rows.now >= row.seal_ends_at(effective_start(rows, family, row)?);
+    if has_expired {
         row.head.seal = None;
     }
-    Ok(is_old)
+    Ok(has_expired)
 }
 
 /// Returns the recent suspensions of the family and all its roots, including its parents.

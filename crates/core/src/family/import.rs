@@ -112,7 +112,7 @@ pub(super) fn revoked_since(
         return Ok(Some(RevokedBy { cause, position, at, reason: None }));
     }
 
-    let cut = revocation::find_cutoff_since(rows, &row.roots(family), issued_at)?;
+    let cutoff = revocation::find_cutoff_since(rows, &row.roots(family), issued_at)?;
     let fields = MatchedFields { created_at: issued_at, ..row.matched_fields() };
-    Ok(roots::earliest(cut, predicate::find_match_since(rows, &fields)?))
+    Ok(roots::earliest(cutoff, predicate::find_match_since(rows, &fields)?))
 }

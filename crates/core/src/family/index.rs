@@ -40,7 +40,7 @@ fn indexes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
 
 /// Returns the key prefix of the most selective index for the given subject, client, device and
 /// session. Returns `None` if all four are `None`.
-pub(crate) fn smallest(
+pub(crate) fn most_selective(
     id: &TenantId,
     [subject, client, device, session]: [Option<&str>; 4],
 ) -> Option<Vec<u8>> {
@@ -166,6 +166,6 @@ pub(crate) fn scan(
     }
 
     let rows = tables.scan(&from, &to, rows_max)?;
-    let found = rows.iter().filter_map(|(key, _)| keys::index_target(key));
-    Ok(found.map(|(created, family)| IndexedFamily { created, family }).collect())
+    let entries = rows.iter().filter_map(|(key, _)| keys::index_target(key));
+    Ok(entries.map(|(created, family)| IndexedFamily { created, family }).collect())
 }

@@ -29,7 +29,7 @@ fn smallest_index(query: &FamilyQuery, id: &TenantId) -> Option<Vec<u8>> {
     }
     let FamilyQuery { subject, client, device, session, .. } = query;
     let names = cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref());
-    index::smallest(id, names)
+    index::most_selective(id, names)
 }
 
 fn matches(query: &FamilyQuery, row: &FamilyRow) -> bool {
@@ -61,30 +61,30 @@ pub(crate) fn open_families(
 ) -> RowsResult<(Vec<FamilyId>, bool)> {
     let Some(index) = smallest_index(query, rows.id()) else { return Ok((Vec::new(), true)) };
 
-    let mut open = Vec::new();
+    let mut open_ids = Vec::new();
     let mut after = None;
     for _ in 0..=10 {
-        let found = index::scan(rows.tables, &index, after, limit)?;
-        let is_last = found.len() < limit;
-        after = found.last().copied();
+        let entries = index::scan(rows.tables, &index, after, limit)?;
+        let is_last_page = entries.len() < limit;
+        after = entries.last().copied();
 
-        for IndexedFamily { family, .. } in found {
+        for IndexedFamily { family, .. } in entries {
             if rows.tables.is_spent() {
-                return Ok((open, true));
+                return Ok((open_ids, true));
             }
             if super::is_open(rows, family)? {
-                if open.len() == limit {
-                    return Ok((open, true));
+                if open_ids.len() == limit {
+                    return Ok((open_ids, true));
                 }
-                open.push(family);
+                open_ids.push(family);
             }
         }
 
-        if is_last {
-            return Ok((open, false));
+        if is_last_page {
+            return Ok((open_ids, false));
         }
     }
-    Ok((open, true))
+    Ok((open_ids, true))
 }
 
 /// Returns the next page of matching families after `cursor`, in the order of creation. Reads up to
@@ -107,9 +107,9 @@ pub fn families(
     let index = smallest_index(query, id).ok_or_else(|| Refusal::invalid("subject", problem))?;
 
     let after = cursor.map(|FamilyCursor { created, family }| IndexedFamily { created, family });
-    let found = index::scan(tables, &index, after, rows_max)?;
-    let has_more = found.len() == rows_max;
-    let last = found.last().filter(|_| has_more);
+    let entries = index::scan(tables, &index, after, rows_max)?;
+    let has_more = entries.len() == rows_max;
+    let last = entries.last().filter(|_| has_more);
     let next = last.map(|&IndexedFamily { created, family }| FamilyCursor { created, family });
 
     let rows = tenant.rows(tables, now);
@@ -117,19 +117,19 @@ pub fn families(
 
     // Load the families in key order, which is faster than index order because rows with adjacent
     // keys are stored together.
-    let mut order: Vec<usize> = (0..found.len()).collect();
-    order.sort_unstable_by_key(|slot| found[*slot].family);
-    let mut loaded_families: Vec<_> = found.iter().map(|_| None).collect();
+    let mut order: Vec<usize> = (0..entries.len()).collect();
+    order.sort_unstable_by_key(|slot| entries[*slot].family);
+    let mut loaded_families: Vec<_> = entries.iter().map(|_| None).collect();
     for slot in order {
         if rows_max > 1 && tables.is_spent() {
             // The budget doesn't cover the whole page. Start again with a page of one family, so
             // that the listing always makes progress.
             return families(tables, now, id, query, cursor, 1);
         }
-        loaded_families[slot] = super::load(rows, found[slot].family)?;
+        loaded_families[slot] = super::load(rows, entries[slot].family)?;
     }
 
-    for (IndexedFamily { created, family }, loaded) in found.into_iter().zip(loaded_families) {
+    for (IndexedFamily { created, family }, loaded) in entries.into_iter().zip(loaded_families) {
         let Some(mut loaded) = loaded else { continue };
         // Skip a newer family that has reused the id. That family has an index entry of its own.
         if loaded.row.created != created {

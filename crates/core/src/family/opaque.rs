@@ -80,10 +80,13 @@ pub(crate) fn find(
     }
 
     let chain = row.opaque.as_ref().expect("only families of opaque tokens have digests");
-    let Some(gap) = row.head.generation.0.checked_sub(ancestor.generation.0) else {
+    let Some(generations_behind) = row.head.generation.0.checked_sub(ancestor.generation.0) else {
         panic!("a digest is newer than its family's head");
     };
-    assert!(gap <= u64::from(chain.ancestors_max), "a rotation left an obsolete digest");
+    assert!(
+        generations_behind <= u64::from(chain.ancestors_max),
+        "a rotation left an obsolete digest"
+    );
     Ok(Some((ancestor, loaded)))
 }
 

@@ -21,8 +21,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     if let Some(retained_until) =
         outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?
     {
-        let changed = row.head.seal.take().map(|_| row.encode());
-        return Ok(VisitResult::Later(retained_until, changed));
+        let new_value = row.head.seal.take().map(|_| row.encode());
+        return Ok(VisitResult::Later(retained_until, new_value));
     }
 
     if ctx.now >= row.forgotten_at() {
@@ -40,8 +40,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     if let Some(tenant) = ctx.tenant(&id)? {
         has_changed |= grace::erase_old_seal(ctx.tenant_rows(&tenant), family, &mut row)?;
     }
-    let changed = has_changed.then(|| row.encode());
-    Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
+    let new_value = has_changed.then(|| row.encode());
+    Ok(VisitResult::Later(next_visit(&row, ctx.now), new_value))
 }
 
 /// Removes old request ids from `row` and, after the retention period, also its seal, payload and
@@ -60,7 +60,7 @@ fn prune_expired_data(row: &mut FamilyRow, now: UnixMs) -> bool {
 /// Returns when the sweep should visit the family again, which is always after `now`.
 pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
     let mut due = row.forgotten_at();
-    let ended = row.ends_at() <= now;
+    let has_ended = row.ends_at() <= now;
 
     if row.head.seal.is_some() {
         // An outage or a suspension may extend the seal's lifetime. Once its nominal lifetime is
@@ -73,14 +73,14 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
         });
     }
 
-    if !ended && (row.head.seal.is_none() || row.grace.is_until_used()) {
+    if !has_ended && (row.head.seal.is_none() || row.grace.is_until_used()) {
         // Check periodically, because the expiry index is not updated when a seal changes. A
         // rotation may add a seal at any time. And if the grace lasts until the successor is used,
         // that use makes the seal obsolete.
         due = due.min(now.plus(limits::SEAL_SWEEP_INTERVAL));
     }
 
-    if ended && !row.ends_at().passed(limits::RETENTION, now) {
+    if has_ended && !row.ends_at().passed(limits::RETENTION, now) {
         due = due.min(row.ends_at().plus(limits::RETENTION));
     }
     due

@@ -19,12 +19,12 @@ pub(crate) fn mark_revoked(
     id: &TenantId,
     family: FamilyId,
     loaded: &mut LoadedFamily,
-    by: RevokedBy,
+    revocation: RevokedBy,
 ) {
-    let cause = by.cause;
-    loaded.row.emit_login_event(ctx, id, family, LoginEventKind::Revoked(by.clone()));
-    loaded.row.mark_revoked(by);
-    loaded.row.check();
+    let cause = revocation.cause;
+    loaded.row.emit_login_event(ctx, id, family, LoginEventKind::Revoked(revocation.clone()));
+    loaded.row.mark_revoked(revocation);
+    loaded.row.assert_invariants();
 
     let key = std::mem::take(&mut loaded.key);
     ctx.put(key, Some(&loaded.bytes), loaded.row.encode());
@@ -39,7 +39,7 @@ pub(crate) fn notify_views(
     id: &TenantId,
     family: FamilyId,
     mut loaded: LoadedFamily,
-    by: RevokedBy,
+    revocation: RevokedBy,
 ) -> RowsResult<()> {
     if ctx.level < Level::OF_INDIRECT_ENDS || loaded.row.dead.is_some() {
         return Ok(());
@@ -50,8 +50,8 @@ pub(crate) fn notify_views(
         ended::record_already_ended(ctx, id, true);
     }
 
-    ctx.changes.push((id.clone(), Change::FamilyRevoked { family, cause: by.cause }));
-    loaded.row.mark_revoked(by);
+    ctx.changes.push((id.clone(), Change::FamilyRevoked { family, cause: revocation.cause }));
+    loaded.row.mark_revoked(revocation);
     ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
     Ok(())
 }
@@ -71,8 +71,8 @@ pub(crate) fn revoke_family(
         return Ok(Done::NothingToRevoke);
     };
 
-    let by = ctx.revocation(RevocationCause::Family, command.reason.clone());
-    revoke_loaded(ctx, tenant, as_of, command.family, loaded, by)
+    let revocation = ctx.revocation(RevocationCause::Family, command.reason.clone());
+    revoke_loaded(ctx, tenant, as_of, command.family, loaded, revocation)
 }
 
 /// Revokes the family of a refresh token (RFC 7009). Any authentic token of the family will do,
@@ -122,8 +122,8 @@ pub(crate) fn revoke_token(
         }
     }
 
-    let by = ctx.revocation(RevocationCause::Token, None);
-    revoke_loaded(ctx, tenant, as_of, family, loaded, by)
+    let revocation = ctx.revocation(RevocationCause::Token, None);
+    revoke_loaded(ctx, tenant, as_of, family, loaded, revocation)
 }
 
 /// Revokes a family that was read at the time `as_of`: see [`outliving::revocable_rows`].
@@ -133,13 +133,13 @@ fn revoke_loaded(
     as_of: UnixMs,
     family: FamilyId,
     mut loaded: LoadedFamily,
-    by: RevokedBy,
+    revocation: RevokedBy,
 ) -> Outcome {
     let already = !needs_revocation(tenant.rows(ctx.tables, as_of), ctx.level, family, &loaded)?;
     if already {
-        notify_views(ctx, &tenant.id, family, loaded, by)?;
+        notify_views(ctx, &tenant.id, family, loaded, revocation)?;
     } else {
-        mark_revoked(ctx, &tenant.id, family, &mut loaded, by);
+        mark_revoked(ctx, &tenant.id, family, &mut loaded, revocation);
     }
     Ok(Done::Revoked { already })
 }
@@ -157,10 +157,12 @@ pub(crate) fn needs_revocation(
     Ok(match loaded.liveness(rows.now, rows.now) {
         Liveness::Gone => false,
         Liveness::Revoked(by) => {
-            let lasting = level >= Level::OF_LASTING_REVOCATIONS;
+            let has_lasting_revocations = level >= Level::OF_LASTING_REVOCATIONS;
             // `by` is only the earliest cause. If it is the expiry of a session or parent, check
             // whether the family was also revoked afterwards.
-            lasting && by.is_expiry() && super::find_revocation(rows, family)?.is_none()
+            has_lasting_revocations
+                && by.is_expiry()
+                && super::find_revocation(rows, family)?.is_none()
         }
         Liveness::Active | Liveness::Suspended(_) | Liveness::Expired { .. } => true,
     })

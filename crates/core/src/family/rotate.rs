@@ -148,7 +148,7 @@ pub(crate) fn apply_table(
         return RotationDecision::Refused(Refusal::NameReused);
     }
 
-    let ring = match location {
+    let ring_entry = match location {
         ChainLocation::Ring(index) => Some((index, &row.ring[index])),
         // Row 6: the token is the head. A request that exceeds the rate limit changes nothing.
         ChainLocation::Head => {
@@ -163,7 +163,7 @@ pub(crate) fn apply_table(
         ChainLocation::Older | ChainLocation::Foreign => None,
     };
 
-    if let Some((index, spent)) = ring {
+    if let Some((index, spent)) = ring_entry {
         // Only the head is sealed, so only its direct predecessor (index 0) can be replayed.
         let seal = row.replayable_seal(case.grace_start, presentation.now).filter(|_| index == 0);
 
@@ -178,12 +178,12 @@ pub(crate) fn apply_table(
         }
 
         // Shortly after the successor's first use, replays stop and an extended grace ends.
-        let settled = row
+        let is_successor_settled = row
             .head
             .confirmed_at
-            .is_some_and(|used| used.passed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
+            .is_some_and(|used_at| used_at.passed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
         let has_extended_grace = index == 0
-            && !settled
+            && !is_successor_settled
             && (row.grace.is_until_used()
                 || !case.grace_start.passed(row.grace.time(), presented_at));
         let grace_began =
@@ -197,7 +197,7 @@ pub(crate) fn apply_table(
         // Row 8: another process of the client presented the token. It gets the same successor.
         if let Some(seal) = seal
             && within_grace
-            && !settled
+            && !is_successor_settled
             && let Some(decision) = decide_for_sibling(case, presentation, spent, seal)
         {
             return decision;
@@ -221,7 +221,7 @@ pub(crate) fn apply_table(
     }
 
     // Row 10: any other authentic spent token is a reuse.
-    RotationDecision::Reuse(classify_reuse(case, tenant, presentation, ring))
+    RotationDecision::Reuse(classify_reuse(case, tenant, presentation, ring_entry))
 }
 
 /// Decides row 8, where a second request presents a spent token within its grace: either replays
@@ -260,8 +260,8 @@ fn decide_for_sibling(
 /// Returns whether the caller proved possession of every key (DPoP or mTLS) that the family is
 /// bound to. Additional keys in `proved` are ignored.
 pub(crate) fn satisfies_binding(bound: &Binding, proved: &Binding) -> bool {
-    let jkt = bound.jkt.is_none() || bound.jkt == proved.jkt;
-    jkt && (bound.x5t_s256.is_none() || bound.x5t_s256 == proved.x5t_s256)
+    let jkt_matches = bound.jkt.is_none() || bound.jkt == proved.jkt;
+    jkt_matches && (bound.x5t_s256.is_none() || bound.x5t_s256 == proved.x5t_s256)
 }
 
 /// Returns whether the request is a retry of the rotation that spent this token. The request id is
@@ -288,7 +288,7 @@ fn classify_reuse(
     case: &RotationCase,
     tenant: &Tenant,
     presentation: &Presentation<'_>,
-    ring: Option<(usize, &Spent)>,
+    ring_entry: Option<(usize, &Spent)>,
 ) -> Reuse {
     // Reuse revokes nothing in shadow mode, or if the token could be forged with a leaked key.
     let is_exempt = tenant.settings.shadow || tenant.is_compromised(case.token.kid);
@@ -296,12 +296,12 @@ fn classify_reuse(
     let OriginMatch { same_device, same_ip } = case.origin_match(presentation);
 
     Reuse {
-        class: match ring {
+        class: match ring_entry {
             Some((0, _)) => ReuseClass::Predecessor,
             Some(_) => ReuseClass::Recent,
             None => ReuseClass::Ancestor,
         },
-        age: ring.map(|(_, spent)| presentation.presented_at().since(spent.rotated_at)),
+        age: ring_entry.map(|(_, spent)| presentation.presented_at().since(spent.rotated_at)),
         generation_gap: head.0 - case.token.generation.0,
         same_device,
         same_ip,
@@ -338,11 +338,11 @@ pub(crate) fn decide(
         return Ok((None, RotationDecision::Refused(violation.into())));
     }
 
-    let decided = decide_at(rows, presentation)?;
+    let evaluation = decide_at(rows, presentation)?;
 
     // If the family has expired only because of a clock jump, undoing the jump would reactivate it.
     // So also check for reuse at the time without the jump.
-    let has_expired = match &decided.1 {
+    let has_expired = match &evaluation.1 {
         RotationDecision::Refused(Refusal::Expired { .. } | Refusal::NotFound) => true,
         RotationDecision::Refused(Refusal::Revoked(by)) => by.is_expiry(),
         _ => false,
@@ -354,7 +354,7 @@ pub(crate) fn decide(
     {
         return Ok(theft);
     }
-    Ok(decided)
+    Ok(evaluation)
 }
 
 fn decide_at(
@@ -382,7 +382,7 @@ fn decide_at(
 
     let head = &loaded.row.head;
     let grace_start = if head.generation.0.checked_sub(1) == Some(token.generation.0) {
-        grace::start(rows, token.family, &loaded.row)?
+        grace::effective_start(rows, token.family, &loaded.row)?
     } else {
         head.made_at
     };
@@ -492,13 +492,19 @@ fn apply_decision(
                 device: origin.device.clone(),
                 ip: origin.ip.clone(),
                 release: release.map(|(_, value)| value.clone()),
-                ..row.event(ctx, case.token.family, LoginEventKind::Reused(reuse.clone()))
+                ..row.login_event(ctx, case.token.family, LoginEventKind::Reused(reuse.clone()))
             };
             ctx.replies.login(id, &row.subject, event);
 
             if reuse.revoked {
-                let by = ctx.revocation(RevocationCause::Reuse, None);
-                super::revoke::mark_revoked(ctx, id, case.token.family, &mut case.loaded, by);
+                let revocation = ctx.revocation(RevocationCause::Reuse, None);
+                super::revoke::mark_revoked(
+                    ctx,
+                    id,
+                    case.token.family,
+                    &mut case.loaded,
+                    revocation,
+                );
             }
         }
         RotationDecision::Refused(_)
@@ -522,7 +528,7 @@ fn advance_head(
     let row = &mut loaded.row;
     let now = ctx.now;
     assert_eq!(loaded.revoked, None, "a revoked family can't rotate");
-    let before = row.head.generation;
+    let old_generation = row.head.generation;
     let idle_time = now.since(row.head.made_at);
 
     if let Ok(arrival) = check_rate_limit(row.arrival, tenant, now) {
@@ -533,7 +539,7 @@ fn advance_head(
     let evicted = if row.ring.len() == limits::RING_LEN { row.ring.pop() } else { None };
     row.ring.insert(0, Spent { digest: token.digest, request, rotated_at: now });
     row.head = super::row::Head {
-        generation: before.next(),
+        generation: old_generation.next(),
         digest: presentation.command.successor,
         kid: if row.opaque.is_some() { opaque::NO_KEY } else { tenant.kid },
         position: ctx.position,
@@ -546,7 +552,7 @@ fn advance_head(
     if presentation.command.origin.ip.is_some() {
         row.ip = presentation.command.origin.ip.clone();
     }
-    assert!(row.head.generation > before, "the generation must increase");
+    assert!(row.head.generation > old_generation, "the generation must increase");
 
     if let Some(evicted) = evicted {
         trail::extend(ctx, &tenant.id, token.family, row, &evicted)?;
@@ -554,7 +560,7 @@ fn advance_head(
     if row.opaque.is_some() {
         opaque::record_rotation(ctx, &tenant.id, token.family, row)?;
     }
-    row.check();
+    row.assert_invariants();
 
     if idle_time >= limits::LOGIN_IDLE_THRESHOLD {
         row.emit_login_event(ctx, &tenant.id, token.family, LoginEventKind::Refreshed(idle_time));
@@ -589,7 +595,7 @@ fn adopt(
 
     let chain = loaded.row.opaque.as_mut().expect("native tokens are never adopted");
     chain.aliases += 1;
-    loaded.row.check();
+    loaded.row.assert_invariants();
 
     let key = std::mem::take(&mut loaded.key);
     ctx.put(key, Some(&loaded.bytes), loaded.row.encode());

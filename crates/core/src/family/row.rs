@@ -222,15 +222,22 @@ impl FamilyRow {
     }
 
     /// Asserts the invariants of the row.
-    pub(crate) fn check(&self) {
-        let spent = usize::try_from(self.head.generation.0).unwrap_or(usize::MAX);
-        assert_eq!(self.ring.len(), spent.min(limits::RING_LEN), "the ring lost a predecessor");
-        assert!(self.ring.first().is_none_or(|s| s.rotated_at == self.head.made_at));
+    pub(crate) fn assert_invariants(&self) {
+        let spent_count = usize::try_from(self.head.generation.0).unwrap_or(usize::MAX);
+        assert_eq!(
+            self.ring.len(),
+            spent_count.min(limits::RING_LEN),
+            "the ring lost a predecessor"
+        );
+        assert!(self.ring.first().is_none_or(|newest| newest.rotated_at == self.head.made_at));
         assert!(self.ring.is_sorted_by(|new, old| new.rotated_at >= old.rotated_at));
         assert!(self.idle_expires_at <= self.expires_at, "the idle expiry is after the expiry");
         assert!(self.created <= self.updated, "the update is before the creation");
         assert!(self.origin <= self.created, "the origin is after the creation");
-        assert!(self.authenticated_at.is_none_or(|at| self.origin <= at), "the origin is after the authentication");
+        assert!(
+            self.authenticated_at.is_none_or(|at| self.origin <= at),
+            "the origin is after the authentication"
+        );
         assert!(self.head.seal.is_none() || !self.ring.is_empty(), "a seal needs a predecessor");
         let aliases = self.opaque.as_ref().map_or(0, |chain| chain.aliases);
         assert!(aliases <= limits::ALIASES_MAX, "too many aliases");
@@ -283,13 +290,14 @@ impl FamilyRow {
     /// looked up by its digest, so its generation is already verified.
     pub(crate) fn locate(&self, token: &PresentedToken) -> ChainLocation {
         let is_verified = self.opaque.is_some();
-        let Some(gap) = self.head.generation.0.checked_sub(token.generation.0) else {
+        let Some(generations_behind) = self.head.generation.0.checked_sub(token.generation.0)
+        else {
             return ChainLocation::Foreign;
         };
 
-        let Some(ring_offset) = gap.checked_sub(1) else {
-            let genuine = is_verified || token.digest == self.head.digest;
-            return if genuine { ChainLocation::Head } else { ChainLocation::Foreign };
+        let Some(ring_offset) = generations_behind.checked_sub(1) else {
+            let is_authentic = is_verified || token.digest == self.head.digest;
+            return if is_authentic { ChainLocation::Head } else { ChainLocation::Foreign };
         };
 
         match usize::try_from(ring_offset)
@@ -313,16 +321,18 @@ impl FamilyRow {
     /// Returns when the head's seal expires. A request that arrives later gets `Superseded`.
     pub(super) fn seal_ends_at(&self, grace_start: UnixMs) -> UnixMs {
         // The seal must outlast both the grace and the time in which the request may be retried.
-        let time = self.grace.time().max(limits::REQUEST_TTL).0.saturating_add(1);
-        let window = if self.grace.is_until_used() {
+        let lifetime_ms = self.grace.time().max(limits::REQUEST_TTL).0.saturating_add(1);
+        let unconfirmed_end = if self.grace.is_until_used() {
             self.expires_at
         } else {
-            grace_start.plus(DurationMs(time))
+            grace_start.plus(DurationMs(lifetime_ms))
         };
 
         match self.head.confirmed_at {
-            Some(confirmed_at) => window.min(confirmed_at.plus(limits::SUCCESSOR_SETTLE_TIME)),
-            None => window,
+            Some(confirmed_at) => {
+                unconfirmed_end.min(confirmed_at.plus(limits::SUCCESSOR_SETTLE_TIME))
+            }
+            None => unconfirmed_end,
         }
     }
 
@@ -334,7 +344,7 @@ impl FamilyRow {
     }
 
     /// Builds a login event with the family's stored device and address.
-    pub(crate) fn event(
+    pub(crate) fn login_event(
         &self,
         ctx: &Context<'_>,
         family: FamilyId,
@@ -361,7 +371,7 @@ impl FamilyRow {
         family: FamilyId,
         kind: LoginEventKind,
     ) {
-        let event = self.event(ctx, family, kind);
+        let event = self.login_event(ctx, family, kind);
         ctx.replies.login(tenant, &self.subject, event);
     }
 

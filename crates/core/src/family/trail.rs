@@ -64,7 +64,7 @@ impl TrailPage {
     }
 }
 
-fn hash(request: RequestId) -> [u8; 4] {
+fn hash_request_id(request: RequestId) -> [u8; 4] {
     (bytes_digest(&request.0) as u32).to_le_bytes()
 }
 
@@ -82,8 +82,8 @@ pub(super) fn extend(
     row: &mut FamilyRow,
     evicted: &Spent,
 ) -> RowsResult<()> {
-    let earlier = std::mem::take(&mut row.links.trail);
-    let (Some(generation), Some(next)) = (newest_evicted(row), row.ring.last()) else {
+    let earlier_marks = std::mem::take(&mut row.links.trail);
+    let (Some(generation), Some(oldest_in_ring)) = (newest_evicted(row), row.ring.last()) else {
         return Ok(());
     };
     if ctx.level < Level::OF_ROTATION_TRAILS || evicted.rotated_at.passed(REPLY_RETENTION, ctx.now)
@@ -92,16 +92,17 @@ pub(super) fn extend(
     }
 
     // The interval is shorter than the retention of replies, so it fits in 32 bits.
-    let interval = next.rotated_at.since(evicted.rotated_at).0 as u32;
-    let marks =
-        Bytes::from([&earlier[..], &hash(evicted.request), &interval.to_le_bytes()].concat());
+    let interval = oldest_in_ring.rotated_at.since(evicted.rotated_at).0 as u32;
+    let marks = Bytes::from(
+        [&earlier_marks[..], &hash_request_id(evicted.request), &interval.to_le_bytes()].concat(),
+    );
     if generation % PAGE_LEN < PAGE_LEN - 1 {
         row.links.trail = marks;
         return Ok(());
     }
 
     // This generation completes a page, so move the marks to a separate row.
-    let page = TrailPage { followed_at: next.rotated_at, marks };
+    let page = TrailPage { followed_at: oldest_in_ring.rotated_at, marks };
     let key = keys::trail_page(id, family, generation / PAGE_LEN);
     expiry::write(ctx, key, &page, page.forgotten_at())
 }
@@ -115,7 +116,7 @@ pub(super) fn contains(
     Generation(generation): Generation,
     request: RequestId,
 ) -> RowsResult<bool> {
-    let (Some(newest), Some(next)) = (newest_evicted(row), row.ring.last()) else {
+    let (Some(newest), Some(oldest_in_ring)) = (newest_evicted(row), row.ring.last()) else {
         return Ok(false);
     };
     if generation > newest || Fault::ForgottenRotation.is_planted() {
@@ -123,23 +124,27 @@ pub(super) fn contains(
     }
 
     let page_number = generation / PAGE_LEN;
-    let last = page_number * PAGE_LEN + (PAGE_LEN - 1);
+    let last_in_page = page_number * PAGE_LEN + (PAGE_LEN - 1);
     // An incomplete page is still stored in the family's row.
-    let page = if last > newest {
-        Some(TrailPage { followed_at: next.rotated_at, marks: row.links.trail.clone() })
+    let page = if last_in_page > newest {
+        Some(TrailPage { followed_at: oldest_in_ring.rotated_at, marks: row.links.trail.clone() })
     } else {
         read_row(rows.tables, &keys::trail_page(rows.id(), family, page_number))?
     };
 
-    let found = page.and_then(|page| page.rotation((last.min(newest) - generation) as usize));
-    Ok(found.is_some_and(|(request_hash, at)| {
-        request_hash == hash(request) && !at.passed(REPLY_RETENTION, rows.now)
+    let rotation =
+        page.and_then(|page| page.rotation((last_in_page.min(newest) - generation) as usize));
+    Ok(rotation.is_some_and(|(request_hash, at)| {
+        request_hash == hash_request_id(request) && !at.passed(REPLY_RETENTION, rows.now)
     }))
 }
 
 /// Clears the trail in a family's row if none of its rotations can be retried any more. Returns
 /// whether the row changed.
 pub(super) fn erase_old(row: &mut FamilyRow, now: UnixMs) -> bool {
-    let is_old = row.ring.last().is_some_and(|next| next.rotated_at.passed(REPLY_RETENTION, now));
+    let is_old = row
+        .ring
+        .last()
+        .is_some_and(|oldest_in_ring| oldest_in_ring.rotated_at.passed(REPLY_RETENTION, now));
     is_old && !std::mem::take(&mut row.links.trail).is_empty()
 }

@@ -38,7 +38,7 @@ pub(crate) fn update(
         row.grace = grace;
     }
 
-    row.check();
+    row.assert_invariants();
     let version = row.version;
     ctx.put(loaded.key, Some(&loaded.bytes), row.encode());
     Ok(Done::FamilyUpdated { version })

@@ -31,14 +31,14 @@ use crate::tables::RowsResult;
 pub(crate) fn acquire(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    name: RequestName,
+    request_name: RequestName,
     operation: &Operation,
     command: &Acquire,
 ) -> RowsResult<Reply> {
     let digest = request::digest(operation);
     // Return a refusal from the reply cache before touching the lock. This includes the case in
     // which a different request has already used this id.
-    let is_retry = match request::find_reply(ctx, id, name, digest)? {
+    let is_retry = match request::find_reply(ctx, id, request_name, digest)? {
         ReplyLookup::Reply(refused) if refused.outcome.is_err() => return Ok(refused),
         ReplyLookup::Reply(_) => true,
         ReplyLookup::Missing(_) => false,
@@ -46,17 +46,18 @@ pub(crate) fn acquire(
 
     if let Err(violation) = command.check() {
         let reply = ctx.reply(Err(violation.into()));
-        let old = request::row(ctx.tables, id, name.id)?;
-        request::store_reply(ctx, id, name, digest, operation, &reply, old.as_ref())?;
+        let old = request::reply_row(ctx.tables, id, request_name.id)?;
+        request::store_reply(ctx, id, request_name, digest, operation, &reply, old.as_ref())?;
         return Ok(reply);
     }
 
     let mut lock = LoadedLock::load(ctx, id, &command.lock)?;
-    lock.settle(ctx)?;
+    lock.expire_and_grant_next(ctx)?;
 
     // Read the cached reply again, because the previous step may have granted the lock to this
     // request.
-    let cached = if is_retry { request::stored_reply(ctx.tables, id, name.id)? } else { None };
+    let cached =
+        if is_retry { request::stored_reply(ctx.tables, id, request_name.id)? } else { None };
     if let Some(reply) = cached
         && let Some(retry_reply) = reply_to_retry(ctx, id, command, &mut lock, reply)?
     {
@@ -64,11 +65,11 @@ pub(crate) fn acquire(
         return Ok(retry_reply);
     }
 
-    let reply = grant_or_queue(ctx, name, command, &mut lock);
+    let reply = grant_or_queue(ctx, request_name, command, &mut lock);
     lock.store(ctx);
 
-    let old = request::row(ctx.tables, id, name.id)?;
-    request::store_reply(ctx, id, name, digest, operation, &reply, old.as_ref())?;
+    let old = request::reply_row(ctx.tables, id, request_name.id)?;
+    request::store_reply(ctx, id, request_name, digest, operation, &reply, old.as_ref())?;
     Ok(reply)
 }
 
@@ -103,7 +104,7 @@ fn reply_to_retry(
 /// Grants, queues or refuses a request that neither waits for the lock nor holds it.
 fn grant_or_queue(
     ctx: &mut Context<'_>,
-    name: RequestName,
+    request_name: RequestName,
     command: &Acquire,
     lock: &mut LoadedLock<'_>,
 ) -> Reply {
@@ -111,9 +112,9 @@ fn grant_or_queue(
     let ttl = command.ttl;
     let asked = ctx.position;
     // The time since the request's first attempt counts towards its wait.
-    let remaining_wait = DurationMs(command.wait.0.saturating_sub(name.age.0));
+    let remaining_wait = DurationMs(command.wait.0.saturating_sub(request_name.age.0));
     let deadline = ctx.lease_now.plus(remaining_wait);
-    let waiter = Waiter { holder, ttl, request: name.id, asked, deadline };
+    let waiter = Waiter { holder, ttl, request: request_name.id, asked, deadline };
 
     let Some(held) = &lock.row.held else { return lock.grant(ctx, waiter, false) };
     if remaining_wait.0 == 0 {
@@ -125,7 +126,7 @@ fn grant_or_queue(
         return ctx.reply(Err(Refusal::limit("LOCK_WAITERS_MAX", max)));
     }
 
-    lock.queue(ctx, &waiter)
+    lock.enqueue(ctx, &waiter)
 }
 
 /// Applies `Withdraw`. The command is idempotent, so its reply is not cached, and a node can
@@ -149,7 +150,7 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
         Ok(Done::Granted(granted)) => {
             let held = lock.row.held.as_ref();
             if held.is_some_and(|held| held.fence == granted.fence && is_same_attempt(held.asked)) {
-                lock.vacate(ctx);
+                lock.end_lease(ctx);
             }
         }
         Ok(Done::Queued { .. }) => {
@@ -166,7 +167,7 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
         _ => {}
     }
 
-    lock.settle(ctx)?;
+    lock.expire_and_grant_next(ctx)?;
     lock.store(ctx);
     Ok(Done::Withdrawn)
 }

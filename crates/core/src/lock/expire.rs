@@ -26,13 +26,13 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let to = keys::lease_due_from(scan_end);
 
     // Read one extra entry to detect whether more entries are due than this command may visit.
-    let mut due = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
-    let mut more = due.len() > rows_max as usize;
-    due.truncate(rows_max as usize);
+    let mut due_entries = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
+    let mut more = due_entries.len() > rows_max as usize;
+    due_entries.truncate(rows_max as usize);
 
     let mut visited = 0;
     let mut reclaimed = 0;
-    for (entry, value) in &due {
+    for (entry, value) in &due_entries {
         if ctx.tables.is_spent() {
             more = true;
             break;
@@ -44,8 +44,9 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             continue;
         }
 
-        let found = keys::due_target(entry);
-        let target = found.and_then(|(due, key)| Some((LeaseMs(due), key, keys::parse_lock(key)?)));
+        let parsed_entry = keys::due_target(entry);
+        let target =
+            parsed_entry.and_then(|(due, key)| Some((LeaseMs(due), key, keys::parse_lock(key)?)));
         let Some((due_at, key, (id, lock, _))) = target else {
             ctx.delete(entry, value);
             continue;
@@ -56,13 +57,13 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             continue;
         }
 
-        let ended = match key[0] {
+        let has_expired = match key[0] {
             kind::LOCK => visit_lock(ctx, &id, &lock, due_at, key)?,
             kind::LOCK_WAITER => visit_waiter(ctx, &id, &lock, key)?,
             kind::LOCK_RESULT => visit_result(ctx, due_at, key)?,
             other => unreachable!("rows of kind {other} are never in the lease index"),
         };
-        reclaimed += u32::from(ended);
+        reclaimed += u32::from(has_expired);
     }
     Ok(Done::Swept { visited, reclaimed, more })
 }
@@ -77,7 +78,7 @@ fn visit_lock(
 ) -> RowsResult<bool> {
     let mut lock = LoadedLock::load(ctx, id, name)?;
     let now = ctx.lease_now;
-    let ended = match &mut lock.row.held {
+    let has_expired = match &mut lock.row.held {
         Some(held) if held.expires > now => {
             assert_eq!(held.visit, due_at, "the lock disagrees with the lease index");
             held.visit = held.expires;
@@ -89,9 +90,9 @@ fn visit_lock(
         _ => true,
     };
 
-    lock.settle(ctx)?;
+    lock.expire_and_grant_next(ctx)?;
     lock.store(ctx);
-    Ok(ended)
+    Ok(has_expired)
 }
 
 /// Handles a waiter whose wait has timed out: refuses its request, or grants the lock if it is
@@ -103,7 +104,7 @@ fn visit_waiter(
     key: &[u8],
 ) -> RowsResult<bool> {
     let mut lock = LoadedLock::load(ctx, id, name)?;
-    lock.settle(ctx)?;
+    lock.expire_and_grant_next(ctx)?;
 
     let Some(bytes) = ctx.tables.get(key)? else {
         lock.store(ctx);

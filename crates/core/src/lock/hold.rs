@@ -21,7 +21,7 @@ pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Ou
     let mut lost = Vec::new();
     for (index, lease) in (0..).zip(&command.leases) {
         let mut lock = LoadedLock::load(ctx, id, &lease.lock)?;
-        lock.settle(ctx)?;
+        lock.expire_and_grant_next(ctx)?;
         if !lock.is_held_by(ctx, lease) {
             lost.push(index);
         } else if let Some(held) = &mut lock.row.held {
@@ -37,10 +37,10 @@ pub(crate) fn release(ctx: &mut Context<'_>, id: &TenantId, command: &Release) -
     let mut lock = LoadedLock::load(ctx, id, &command.lease.lock)?;
     let is_holder = lock.is_held_by(ctx, &command.lease);
     if is_holder {
-        lock.vacate(ctx);
+        lock.end_lease(ctx);
     }
 
-    lock.settle(ctx)?;
+    lock.expire_and_grant_next(ctx)?;
     lock.store(ctx);
     if is_holder { Ok(Done::Released) } else { Err(Refusal::Lost.into()) }
 }
@@ -69,11 +69,11 @@ pub(crate) fn publish(ctx: &mut Context<'_>, id: &TenantId, command: &Publish) -
 
         lock.notify_changed(ctx);
         if command.release {
-            lock.vacate(ctx);
+            lock.end_lease(ctx);
         }
     }
 
-    lock.settle(ctx)?;
+    lock.expire_and_grant_next(ctx)?;
     lock.store(ctx);
     if is_holder { Ok(Done::Published) } else { Err(Refusal::Lost.into()) }
 }

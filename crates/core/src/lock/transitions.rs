@@ -24,11 +24,11 @@ pub(super) struct LoadedLock<'a> {
     id: &'a TenantId,
     name: &'a LockName,
     key: Vec<u8>,
-    old: Option<Bytes>,
-    before: LockRow,
+    stored_bytes: Option<Bytes>,
+    stored_row: LockRow,
     pub(super) row: LockRow,
     /// Position of the grant, if this command granted the lock.
-    granted: Option<Position>,
+    granted_at: Option<Position>,
 }
 
 impl<'a> LoadedLock<'a> {
@@ -39,16 +39,16 @@ impl<'a> LoadedLock<'a> {
         name: &'a LockName,
     ) -> RowsResult<Self> {
         let key = keys::lock(id, name);
-        let old = ctx.tables.get(&key)?;
+        let stored_bytes = ctx.tables.get(&key)?;
         let row: LockRow =
-            old.as_ref().map_or_else(|| Ok(LockRow::default()), |row| decode_row(row))?;
-        Ok(Self { id, name, key, old, before: row.clone(), row, granted: None })
+            stored_bytes.as_ref().map_or_else(|| Ok(LockRow::default()), |row| decode_row(row))?;
+        Ok(Self { id, name, key, stored_bytes, stored_row: row.clone(), row, granted_at: None })
     }
 
     /// Ends a lease whose time has run out, and grants a free lock to the first waiter.
-    pub(super) fn settle(&mut self, ctx: &mut Context<'_>) -> RowsResult<()> {
+    pub(super) fn expire_and_grant_next(&mut self, ctx: &mut Context<'_>) -> RowsResult<()> {
         if self.row.held.as_ref().is_some_and(|held| held.expires <= ctx.lease_now) {
-            self.vacate(ctx);
+            self.end_lease(ctx);
         }
         self.grant_next(ctx)
     }
@@ -61,7 +61,7 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Ends the current lease.
-    pub(super) fn vacate(&mut self, ctx: &mut Context<'_>) {
+    pub(super) fn end_lease(&mut self, ctx: &mut Context<'_>) {
         if let Some(held) = self.row.held.take() {
             unschedule(ctx, held.visit, &self.key);
             self.notify_changed(ctx);
@@ -80,10 +80,10 @@ impl<'a> LoadedLock<'a> {
     pub(super) fn grant(&mut self, ctx: &mut Context<'_>, waiter: Waiter, waited: bool) -> Reply {
         assert!(self.row.held.is_none(), "only a free lock can be granted");
         assert!(
-            self.granted.is_none(),
+            self.granted_at.is_none(),
             "a second grant by the same command would reuse its fence"
         );
-        self.granted = Some(ctx.position);
+        self.granted_at = Some(ctx.position);
 
         let Waiter { holder, ttl, request, asked, .. } = waiter;
         let mut fence = Fence::from(ctx.position);
@@ -155,7 +155,7 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Adds a waiter at the end of the queue.
-    pub(super) fn queue(&mut self, ctx: &mut Context<'_>, waiter: &Waiter) -> Reply {
+    pub(super) fn enqueue(&mut self, ctx: &mut Context<'_>, waiter: &Waiter) -> Reply {
         let key = keys::lock_waiter(self.id, self.name, ctx.position);
         schedule(ctx, waiter.deadline, &key);
         ctx.put(key, None, encode(waiter));
@@ -166,11 +166,11 @@ impl<'a> LoadedLock<'a> {
     /// Writes the lock's row if it has changed. Deletes the row if the lock has no holder and no
     /// waiters.
     pub(super) fn store(self, ctx: &mut Context<'_>) {
-        if self.row == self.before {
+        if self.row == self.stored_row {
             return;
         }
 
-        match (&self.old, self.row == LockRow::default()) {
+        match (&self.stored_bytes, self.row == LockRow::default()) {
             (Some(old), true) => ctx.delete(&self.key, old),
             (None, true) => {}
             (old, false) => ctx.put(self.key, old.as_ref(), encode(&self.row)),

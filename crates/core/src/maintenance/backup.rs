@@ -174,10 +174,10 @@ impl Survey {
         }
 
         self.credentials.extend(credentials::from_row(key, value)?);
-        let Some((first, (tenant, _))) = key.first().zip(keys::split_tenant(key)) else {
+        let Some((row_kind, (tenant, _))) = key.first().zip(keys::split_tenant(key)) else {
             return inspect::check(key, value);
         };
-        match *first {
+        match *row_kind {
             kind::TENANT => self.add_tenant(tenant, decode_row(value)?),
             kind::RECORD_KIND => self.add_kind(&tenant, key, &decode_row(value)?),
             kind::RECORD if self.tenants.contains(&tenant) => {
@@ -226,9 +226,7 @@ pub enum RestoreError {
         old: Position,
     },
     /// The clock is behind that of the backed-up cluster.
-    #[error(
-        "this machine's clock is {behind_ms} ms behind the backup's: correct it and try again"
-    )]
+    #[error("this machine's clock is {behind_ms} ms behind the backup's: correct it and try again")]
     ClockBehind {
         /// How far the clock is behind, in milliseconds.
         behind_ms: u64,
@@ -312,8 +310,8 @@ pub fn restore(
     if survey.tenants != plan.keep {
         // The restore marker will set `ends_records`, which older releases can't decode. Raise the
         // level so that they can't join the cluster.
-        let raised = level::raise(&mut ctx, Level::KNOWN);
-        ctx.reply_from_outcome(raised)?;
+        let outcome = level::raise(&mut ctx, Level::KNOWN);
+        ctx.reply_from_outcome(outcome)?;
         backfill::begin(&mut ctx, level)?;
     }
 
@@ -366,12 +364,12 @@ fn mark_restored(
 
     // Publish the restore as a cutoff of the whole tenant, so that watchers and snapshots of the
     // revocation feed include it.
-    let cut = Change::Cutoff {
+    let cutoff = Change::Cutoff {
         subject: None,
         client: None,
         device: None,
         session: None,
         except: Except::default(),
     };
-    feed::write(ctx, id, tokens_expire_at, vec![cut])
+    feed::write(ctx, id, tokens_expire_at, vec![cutoff])
 }

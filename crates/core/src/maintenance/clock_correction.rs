@@ -108,16 +108,16 @@ impl ClockCorrection {
         }
 
         // Then move the expiry entries of the affected rows.
-        let due = (keys::expiry_from(self.jump.to), vec![kind::EXPIRY + 1]);
-        for_each_row(ctx, due, |ctx, entry, mark| {
+        let due_after_jump = (keys::expiry_from(self.jump.to), vec![kind::EXPIRY + 1]);
+        for_each_row(ctx, due_after_jump, |ctx, entry, value| {
             if let Some((mut due, target)) =
                 keys::due_target(entry).map(|(at, key)| (UnixMs(at), key))
                 && (rescheduled_keys.contains(target)
                     || self.is_new_untimed_row(target)
-                    || clock::outlasts_jump(self.level, target))
+                    || clock::must_outlast_jump(self.level, target))
                 && self.shift(&mut due)
             {
-                expiry::remove(ctx, entry, mark)?;
+                expiry::remove(ctx, entry, value)?;
                 expiry::schedule(ctx, target, due)?;
             }
             Ok(())
@@ -179,8 +179,8 @@ impl ClockCorrection {
     ) -> CorrectedRow {
         let mut row = FamilyRow::decode(bytes)?;
         *moves_expiry_entry = self.is_new(row.created);
-        let fixed = self.ends_with_older_root(tables, key, &row)?;
-        Ok(self.shift_family_times(&mut row, fixed).then(|| row.encode()))
+        let keeps_expiry = self.ends_with_older_root(tables, key, &row)?;
+        Ok(self.shift_family_times(&mut row, keeps_expiry).then(|| row.encode()))
     }
 
     pub(crate) fn correct_session(
@@ -247,7 +247,9 @@ impl ClockCorrection {
     }
 
     pub(crate) fn correct_ended_key(&self, row: &mut EndedKey) -> bool {
-        row.sessions.iter_mut().fold(false, |moved, session| self.shift(&mut session.at) | moved)
+        row.sessions
+            .iter_mut()
+            .fold(false, |has_changed, session| self.shift(&mut session.at) | has_changed)
     }
 
     /// Corrects the time of a cached reply, and returns whether the row changed. The jump extended
@@ -258,38 +260,39 @@ impl ClockCorrection {
             .jump
             .reply_retention_deadline(row.reply.at)
             .filter(|_| self.level >= Level::OF_EXACT_CLOCK_CORRECTION);
-        let moved = self.shift(&mut row.reply.at);
+        let has_changed = self.shift(&mut row.reply.at);
         let retention = retention
             .map(|until| until.minus(self.offset))
             .filter(|deadline| *deadline > row.expires_at());
         row.kept_until = retention.unwrap_or(row.kept_until);
-        moved || retention.is_some()
+        has_changed || retention.is_some()
     }
 
     pub(crate) fn correct_tenant(&self, row: &mut TenantRow) -> bool {
-        let mut moved = self.shift(&mut row.created_at);
+        let mut has_changed = self.shift(&mut row.created_at);
 
         // Every access token issued so far expires within the maximum lifetime from the corrected
         // time.
-        let last = self.correct_now.plus(limits::ACCESS_TTL_MAX);
-        if row.older_tokens_until > last {
-            row.older_tokens_until = last;
-            moved = true;
+        let latest_token_expiry = self.correct_now.plus(limits::ACCESS_TTL_MAX);
+        if row.older_tokens_until > latest_token_expiry {
+            row.older_tokens_until = latest_token_expiry;
+            has_changed = true;
         }
-        moved
+        has_changed
     }
 
     pub(crate) fn correct_predicate(&self, row: &mut Predicate) -> bool {
-        let done = self.shift_optional(row.progress.done_at.as_mut());
-        self.shift(&mut row.at) | done
+        let has_shifted_done_at = self.shift_optional(row.progress.done_at.as_mut());
+        self.shift(&mut row.at) | has_shifted_done_at
     }
 
     pub(crate) fn correct_issuer(&self, issuer: &mut Issuer) -> bool {
-        let mut moved = false;
+        let mut has_changed = false;
         for key in &mut issuer.keys {
-            moved |= self.shift(&mut key.signs_from) | self.shift_optional(key.ends_at.as_mut());
+            has_changed |=
+                self.shift(&mut key.signs_from) | self.shift_optional(key.ends_at.as_mut());
         }
-        moved
+        has_changed
     }
 
     /// Returns whether a family inherited its expiry from a session or parent family that was
@@ -325,44 +328,45 @@ impl ClockCorrection {
             .is_some_and(|root| !self.is_new(root.created) && root.expires_at == row.expires_at))
     }
 
-    fn shift_family_times(&self, row: &mut FamilyRow, fixed_end: bool) -> bool {
-        let mut moved = self.shift(&mut row.arrival);
-        moved |= self.shift_optional(row.head.confirmed_at.as_mut());
-        moved |= self.shift_optional(row.dead.as_mut().map(|by| &mut by.at));
-        moved |= self.shift_optional(row.suspended.as_mut().map(|suspended| &mut suspended.at));
+    fn shift_family_times(&self, row: &mut FamilyRow, keeps_expiry: bool) -> bool {
+        let mut has_changed = self.shift(&mut row.arrival);
+        has_changed |= self.shift_optional(row.head.confirmed_at.as_mut());
+        has_changed |= self.shift_optional(row.dead.as_mut().map(|by| &mut by.at));
+        has_changed |=
+            self.shift_optional(row.suspended.as_mut().map(|suspended| &mut suspended.at));
         for spent in &mut row.ring {
-            moved |= self.shift(&mut spent.rotated_at);
+            has_changed |= self.shift(&mut spent.rotated_at);
         }
 
         if self.is_new(row.created) {
-            moved |= self.shift(&mut row.created_at);
-            moved |= !fixed_end && self.shift(&mut row.expires_at);
+            has_changed |= self.shift(&mut row.created_at);
+            has_changed |= !keeps_expiry && self.shift(&mut row.expires_at);
         }
 
         if self.shift(&mut row.head.made_at) {
             row.idle_expires_at = row.head.made_at.plus(row.idle).min(row.expires_at);
-            moved = true;
+            has_changed = true;
         }
 
-        row.check();
-        moved
+        row.assert_invariants();
+        has_changed
     }
 
     fn shift_session_times(&self, row: &mut SessionRow) -> bool {
-        let mut moved = self.shift_optional(row.dead.as_mut().map(|by| &mut by.at));
-        moved |= self.shift_optional(row.proof.as_mut().and_then(|proof| proof.at.as_mut()));
+        let mut has_changed = self.shift_optional(row.dead.as_mut().map(|by| &mut by.at));
+        has_changed |= self.shift_optional(row.proof.as_mut().and_then(|proof| proof.at.as_mut()));
 
         if self.is_new(row.created) {
-            moved |= self.shift(&mut row.created_at) | self.shift(&mut row.expires_at);
+            has_changed |= self.shift(&mut row.created_at) | self.shift(&mut row.expires_at);
         }
 
         if self.shift(&mut row.touched_at) {
             row.idle_expires_at = row.touched_at.plus(row.idle).min(row.expires_at);
-            moved = true;
+            has_changed = true;
         }
 
         row.check();
-        moved
+        has_changed
     }
 
     /// Corrects a record and its index entries, which also contain its expiry.

@@ -47,7 +47,7 @@ pub fn kind_range(kind: &str) -> Option<(Vec<u8>, Vec<u8>)> {
 /// Returns the tenant of a row. For an expiry or lease index entry, returns the tenant of its
 /// target.
 #[must_use]
-pub fn tenant_of(key: &[u8]) -> Option<TenantId> {
+pub fn owning_tenant(key: &[u8]) -> Option<TenantId> {
     let target = match key.first() {
         Some(&(kind::EXPIRY | kind::LEASE_DUE)) => keys::due_target(key)?.1,
         Some(&kind::OAUTH_CLIENT) => {
@@ -63,15 +63,15 @@ pub fn tenant_of(key: &[u8]) -> Option<TenantId> {
 /// # Errors
 /// [`TablesError`] if the value is corrupt, or has a kind or field that this release doesn't know.
 pub fn check(key: &[u8], value: &Bytes) -> Result<(), TablesError> {
-    struct Check<'a>(&'a Bytes);
-    impl RowVisitor for Check<'_> {
+    struct DecodeCheck<'a>(&'a Bytes);
+    impl RowVisitor for DecodeCheck<'_> {
         type Output = Result<(), TablesError>;
         fn visit<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
             read(self.0).map(drop)
         }
     }
 
-    visit_row(key, Check(value))
+    visit_row(key, DecodeCheck(value))
 }
 
 /// Formats a row as one line of JSON: the fields of its key, its size, and its content (`row`) or
@@ -124,8 +124,8 @@ struct RowDump<'a> {
 
 impl Serialize for RowDump<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        struct Value<'a, M>(&'a Bytes, &'a mut M);
-        impl<M: serde::ser::SerializeMap> RowVisitor for Value<'_, M> {
+        struct ValueSerializer<'a, M>(&'a Bytes, &'a mut M);
+        impl<M: serde::ser::SerializeMap> RowVisitor for ValueSerializer<'_, M> {
             type Output = Result<(), M::Error>;
             fn visit<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
                 match read(self.0) {
@@ -140,7 +140,7 @@ impl Serialize for RowDump<'_> {
             map.serialize_entry(name, &field)?;
         }
         map.serialize_entry("bytes", &self.value.len())?;
-        visit_row(self.key, Value(self.value, &mut map))?;
+        visit_row(self.key, ValueSerializer(self.value, &mut map))?;
         map.end()
     }
 }

@@ -79,13 +79,13 @@ pub fn page(
     cursor: Option<&SubjectCursor>,
     rows_max: usize,
 ) -> Result<(Vec<SubjectRow>, Option<SubjectCursor>), TablesError> {
-    let step = StepBudget::new(rows_max);
+    let budget = StepBudget::new(rows_max);
     let mut scan = SubjectScan::for_export(tables, id, subject, cursor)?;
-    let mut found = Vec::new();
-    while let Some(row) = scan.next(tables, &step)? {
-        found.push(row);
+    let mut subject_rows = Vec::new();
+    while let Some(row) = scan.next(tables, &budget)? {
+        subject_rows.push(row);
     }
-    Ok((found, scan.into_cursor()))
+    Ok((subject_rows, scan.into_cursor()))
 }
 
 /// Performs one step of an erasure.
@@ -97,7 +97,7 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
 
     let EraseSubject { tenant: id, subject, place, .. } = command;
     let tenant = ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
-    let mark = keys::erased(id, subject);
+    let mark_key = keys::erased(id, subject);
 
     // The first step, which has no cursor, revokes the subject's logins and records the erasure.
     if place.is_none() {
@@ -107,14 +107,14 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
         restate_suspension(ctx, &tenant, subject)?;
         ctx.is_erasure = false;
 
-        let until = tenant.tokens_expired_at(ctx.now);
-        let until = feed::retention_end(ctx.now, until);
+        let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
+        let until = feed::retention_end(ctx.now, tokens_expire_at);
         let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;
-        let erased = ErasureMark { cutoff: ctx.position, until, open };
-        expiry::write(ctx, mark.clone(), &erased, until)?;
+        let erasure_mark = ErasureMark { cutoff: ctx.position, until, open };
+        expiry::write(ctx, mark_key.clone(), &erasure_mark, until)?;
     }
 
-    let Some(ErasureMark { cutoff, until, open }) = read_row(ctx.tables, &mark)? else {
+    let Some(ErasureMark { cutoff, until, open }) = read_row(ctx.tables, &mark_key)? else {
         let problem = "is of another time: begin anew";
         return Err(Refusal::invalid("page_token", problem).into());
     };
@@ -129,7 +129,7 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
     };
 
     if open && next.is_none() {
-        ctx.write(mark, &ErasureMark { cutoff, until, open: false })?;
+        ctx.write(mark_key, &ErasureMark { cutoff, until, open: false })?;
     }
     Ok(Done::SubjectErased { next, erased, until })
 }
@@ -140,13 +140,13 @@ fn erase_indexed(
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
     cutoff: Position,
 ) -> Result<(u32, Option<SubjectCursor>), TablesError> {
-    let step = StepBudget::new(*rows_max as usize);
+    let budget = StepBudget::new(*rows_max as usize);
     let mut scan = SubjectScan::for_erasure(id, subject, place.as_ref());
     let mut erased = 0;
-    while let Some((key, bytes)) = &scan.next(ctx.tables, &step)? {
+    while let Some((key, bytes)) = &scan.next(ctx.tables, &budget)? {
         if erase_row(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
             // Charge the old row's size for the write, because the anonymized row is never larger.
-            step.count_bytes(bytes.len() + INDEX_ENTRIES_COST_BYTES);
+            budget.count_bytes(bytes.len() + INDEX_ENTRIES_COST_BYTES);
             erased += 1;
         }
     }
@@ -275,15 +275,15 @@ pub(crate) fn visit(
     }
 
     let (id, subject) = keys::parse_erased(key).expect("the sweep passes only erasure keys");
-    let key = erasure_cutoff_key(&id, &subject);
-    if let Some(row) = ctx.tables.get(&key)? {
-        let found: Cutoff = decode_row(&row)?;
-        if found.position == cutoff && !open {
-            ctx.delete(&key, &row)
+    let cutoff_key = erasure_cutoff_key(&id, &subject);
+    if let Some(row) = ctx.tables.get(&cutoff_key)? {
+        let stored_cutoff: Cutoff = decode_row(&row)?;
+        if stored_cutoff.position == cutoff && !open {
+            ctx.delete(&cutoff_key, &row)
         } else {
             // The erasure is unfinished, or a newer cutoff has replaced its cutoff. The row must
             // stay, so give it back the expiry entry that the erasure may have removed.
-            expiry::schedule(ctx, &key, found.ends_at())?
+            expiry::schedule(ctx, &cutoff_key, stored_cutoff.ends_at())?
         }
     }
     Ok(VisitResult::Remove)

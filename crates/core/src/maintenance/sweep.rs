@@ -43,22 +43,22 @@ fn visit_row(
     rows_max: u32,
 ) -> RowsResult<VisitResult> {
     let now = ctx.now;
-    if clock::outlasts_jump(ctx.level, key)
+    if clock::must_outlast_jump(ctx.level, key)
         && let Some(without_jump) = clock::without_recent_jump(ctx.tables, now)?
         && !crate::signals::retention::names_erased_subject(ctx.tables, key, row)?
     {
         ctx.now = without_jump;
     }
 
-    let delay = now.since(ctx.now);
+    let jump_offset = now.since(ctx.now);
     let result = dispatch::visit_due(ctx, key, row, rows_max);
     ctx.now = now;
 
     // Convert the time of the next visit back to the machine's actual clock.
     Ok(match result? {
-        VisitResult::Later(due, changed) if delay > DurationMs(0) => VisitResult::Later(
-            due.plus(delay).min(now.plus(clock::LATE_CORRECTION_WINDOW)),
-            changed,
+        VisitResult::Later(due, new_value) if jump_offset > DurationMs(0) => VisitResult::Later(
+            due.plus(jump_offset).min(now.plus(clock::LATE_CORRECTION_WINDOW)),
+            new_value,
         ),
         other => other,
     })
@@ -75,13 +75,13 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let from = keys::expiry_from(UnixMs(0));
     let to = keys::expiry_from(ctx.now.plus(DurationMs(1)));
     // Read one extra entry to detect whether more rows are due than this command may visit.
-    let mut due = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
-    let mut more = due.len() > rows_max as usize;
-    due.truncate(rows_max as usize);
+    let mut due_entries = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
+    let mut more = due_entries.len() > rows_max as usize;
+    due_entries.truncate(rows_max as usize);
 
     let mut visited = 0;
     let mut reclaimed = 0;
-    for (entry, value) in &due {
+    for (entry, value) in &due_entries {
         if visited >= rows_max || ctx.tables.is_spent() {
             more = true;
             break;
@@ -127,9 +127,9 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
                 ctx.delete(target, &row);
                 reclaimed += 1;
             }
-            VisitResult::Later(due, changed) => {
+            VisitResult::Later(due, new_value) => {
                 assert!(due > ctx.now, "the next visit must be in the future");
-                if let Some(value) = changed {
+                if let Some(value) = new_value {
                     ctx.put(target.to_vec(), Some(&row), value);
                 }
                 schedule(ctx, target, due)?;

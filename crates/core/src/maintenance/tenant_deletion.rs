@@ -52,7 +52,8 @@ pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
         begin_deletion(ctx, &tenant)?;
     }
 
-    let step = step(ctx, &command.tenant, command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX))?;
+    let step =
+        remove_next_batch(ctx, &command.tenant, command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX))?;
     let StepResult { visited, reclaimed, more } = step.ok_or(Refusal::TenantUnknown)?;
     Ok(Done::Swept { visited, reclaimed, more })
 }
@@ -62,17 +63,17 @@ pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
 /// after a restore.
 pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenant) -> Outcome {
     let key = keys::deleted_tenant(id);
-    let Some(mark) = read_row::<DeletedTenant>(ctx.tables, &key)? else {
+    let Some(tombstone) = read_row::<DeletedTenant>(ctx.tables, &key)? else {
         return tenant::create(ctx, id, command);
     };
 
     command.settings.check()?;
-    if mark.next.is_some() {
+    if tombstone.next.is_some() {
         let problem = "is still being deleted: repeat the deletion, which waits for its end";
         return Err(Refusal::invalid("tenant", problem).into());
     }
 
-    let (last_kid, deleted_at) = mark.last_state.unwrap_or((FALLBACK_LAST_KID, ctx.now));
+    let (last_kid, deleted_at) = tombstone.last_state.unwrap_or((FALLBACK_LAST_KID, ctx.now));
     let deleted_at = deleted_at.min(ctx.now);
     // Nodes cache MAC keys by key id, so the new tenant must not reuse the old tenant's ids.
     let kid = last_kid.0.checked_add(1).map(Kid);
@@ -81,9 +82,9 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
     ctx.remove(&key)?;
 
     // Refuse everything that the old tenant may have issued.
-    let mut created = Tenant::require(ctx.tables, id)?;
-    created.row.older_tokens_until = deleted_at.plus(limits::ACCESS_TTL_MAX);
-    created.row.restored = Some(Restored {
+    let mut new_tenant = Tenant::require(ctx.tables, id)?;
+    new_tenant.row.older_tokens_until = deleted_at.plus(limits::ACCESS_TTL_MAX);
+    new_tenant.row.restored = Some(Restored {
         position: ctx.position,
         at: deleted_at,
         kept: false,
@@ -91,9 +92,9 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
         one_time: Some(Vec::new()),
         ends_records: true,
     });
-    tenant::store(ctx, id, &created.row)?;
+    tenant::store(ctx, id, &new_tenant.row)?;
 
-    revocation::revoke_exact(ctx, &created, Criteria::default())?;
+    revocation::revoke_exact(ctx, &new_tenant, Criteria::default())?;
     tracked::skip_all_earlier(ctx, id)?;
     Ok(Done::TenantCreated)
 }
@@ -102,7 +103,7 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
 /// itself is never removed here.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let id = keys::parse_tenant(key).expect("a tombstone's key contains its tenant");
-    Ok(match step(ctx, &id, rows_max.max(1))?.filter(|step| step.more) {
+    Ok(match remove_next_batch(ctx, &id, rows_max.max(1))?.filter(|step| step.more) {
         Some(step) => VisitResult::Bulk { rows: step.visited, next: Some(ctx.now) },
         None => VisitResult::Later(ctx.now.plus(revocation::CUTOFF_LIFETIME), None),
     })
@@ -123,8 +124,8 @@ fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
     ctx.tenants.remove(id);
 
     let last_state = (ctx.level >= Level::OF_REUSED_TENANT_NAMES).then_some((tenant.kid, ctx.now));
-    let mark = DeletedTenant { position: ctx.position, next: Some(Bytes::new()), last_state };
-    expiry::write(ctx, keys::deleted_tenant(id), &mark, ctx.now)
+    let tombstone = DeletedTenant { position: ctx.position, next: Some(Bytes::new()), last_state };
+    expiry::write(ctx, keys::deleted_tenant(id), &tombstone, ctx.now)
 }
 
 #[derive(Default)]
@@ -136,16 +137,22 @@ struct StepResult {
 
 /// Removes the next batch of a deleted tenant's rows. Returns `None` if the tenant has no
 /// tombstone.
-fn step(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> RowsResult<Option<StepResult>> {
-    let mark_key = keys::deleted_tenant(id);
-    let Some(mut mark) = read_row::<DeletedTenant>(ctx.tables, &mark_key)? else { return Ok(None) };
+fn remove_next_batch(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    rows_max: u32,
+) -> RowsResult<Option<StepResult>> {
+    let tombstone_key = keys::deleted_tenant(id);
+    let Some(mut tombstone) = read_row::<DeletedTenant>(ctx.tables, &tombstone_key)? else {
+        return Ok(None);
+    };
 
     // Keep the tombstone, and the feed row of the final revocation. Watchers still need that row,
     // so it is left to expire normally.
-    let retained = [mark_key.clone(), keys::feed(id, mark.position)];
+    let retained = [tombstone_key.clone(), keys::feed(id, tombstone.position)];
 
     let mut step = StepResult::default();
-    while let Some(from) = &mark.next
+    while let Some(from) = &tombstone.next
         && (step.visited == 0 || step.visited < rows_max && !ctx.tables.is_spent())
     {
         let page = next_page(ctx, id, from, PAGE_ROWS.min((rows_max - step.visited) as usize))?;
@@ -156,11 +163,11 @@ fn step(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> RowsResult<Optio
                 remove(ctx, key, value)?;
             }
         }
-        mark.next = page.last().map(|(key, _)| keys::successor(key).into());
+        tombstone.next = page.last().map(|(key, _)| keys::successor(key).into());
     }
 
-    ctx.write(mark_key, &mark)?;
-    Ok(Some(StepResult { more: mark.next.is_some(), ..step }))
+    ctx.write(tombstone_key, &tombstone)?;
+    Ok(Some(StepResult { more: tombstone.next.is_some(), ..step }))
 }
 
 fn remove(ctx: &mut Context<'_>, key: &[u8], value: &Bytes) -> RowsResult<()> {

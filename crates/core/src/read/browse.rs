@@ -59,9 +59,9 @@ impl NewestLogins {
         let mut logins = Vec::new();
         for (created, key, _) in self.0.step(tables)? {
             let Some((_, family)) = keys::index_target(&key) else { continue };
-            let found = ignore_not_found(super::past_family(tables, now, id, family))?;
+            let view = ignore_not_found(super::past_family(tables, now, id, family))?;
             // Skip a newer family that has reused the id.
-            logins.extend(found.filter(|login| login.created == created));
+            logins.extend(view.filter(|login| login.created == created));
         }
         Ok((logins, self.0.cursor()))
     }
@@ -95,8 +95,8 @@ pub fn locks(
 ///
 /// # Errors
 /// Passes on every other error.
-pub fn ignore_not_found<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
-    read.map(Some).or_else(|error| match error.refusal()? {
+pub fn ignore_not_found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    result.map(Some).or_else(|error| match error.refusal()? {
         Refusal::NotFound => Ok(None),
         refusal => Err(refusal.into()),
     })

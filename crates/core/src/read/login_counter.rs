@@ -51,7 +51,7 @@ pub struct LoginCounter {
     /// sessions of a tenant (`None`), or the families of one of its clients.
     owners: BTreeMap<(TenantId, Option<ClientId>), u32>,
     /// Keys of written rows that still need to be evaluated.
-    due: BTreeSet<Vec<u8>>,
+    pending_keys: BTreeSet<Vec<u8>>,
     /// Ranges of rows that still need to be evaluated.
     scans: VecDeque<PendingScan>,
     /// The families that come from a token exchange, as pairs of the parent's key hash and the
@@ -92,7 +92,7 @@ impl LoginCounter {
             return Some(ceil_seconds(expiry));
         }
 
-        let kinds = [
+        let relevant_kinds = [
             kind::FAMILY,
             kind::SESSION,
             kind::CUTOFF,
@@ -102,28 +102,28 @@ impl LoginCounter {
             kind::PREDICATE,
             kind::TENANT,
         ];
-        key.first().is_some_and(|kind| kinds.contains(kind)).then_some(NO_EXPIRY_HINT)
+        key.first().is_some_and(|kind| relevant_kinds.contains(kind)).then_some(NO_EXPIRY_HINT)
     }
 
     /// Records that the row with this key was written or removed. Writes must be recorded in order.
     pub fn record_write(&mut self, key: &[u8], hint: u32) {
         let key_hash = hash(key);
         // Fast path for rotations: update the expiry in memory, unless child families depend on it.
-        let is_done = hint != NO_EXPIRY_HINT
-            && self.children_of(key_hash).next().is_none()
+        let is_updated = hint != NO_EXPIRY_HINT
+            && self.child_families(key_hash).next().is_none()
             && self.active.update_expiry(key_hash, hint);
-        if !is_done && !self.due.contains(key) {
-            self.due.insert(key.to_vec());
+        if !is_updated && !self.pending_keys.contains(key) {
+            self.pending_keys.insert(key.to_vec());
         }
     }
 
     /// Returns the number of written rows that wait for [`Self::catch_up`].
     #[must_use]
     pub fn backlog(&self) -> usize {
-        self.due.len()
+        self.pending_keys.len()
     }
 
-    fn children_of(&self, key_hash: u64) -> impl Iterator<Item = &(u64, Vec<u8>)> {
+    fn child_families(&self, key_hash: u64) -> impl Iterator<Item = &(u64, Vec<u8>)> {
         self.children.range((key_hash, Vec::new())..(key_hash.saturating_add(1), Vec::new()))
     }
 
@@ -136,7 +136,7 @@ impl LoginCounter {
         let (from, to) = keys::all(kind::TENANT);
         let tenants = tables.scan(&from, &to, limits::TENANTS_MAX)?;
         // Evaluating a tenant's row for the first time queues scans of all its logins.
-        self.due.extend(tenants.into_iter().map(|(key, _)| key.to_vec()));
+        self.pending_keys.extend(tenants.into_iter().map(|(key, _)| key.to_vec()));
         Ok(())
     }
 
@@ -154,7 +154,7 @@ impl LoginCounter {
     ) -> Result<bool, TablesError> {
         let mut remaining = rows_max;
         while remaining > 0 && !tables.is_spent() {
-            if let Some(key) = self.due.pop_first() {
+            if let Some(key) = self.pending_keys.pop_first() {
                 self.recount_row(tables, now, key)?;
                 remaining -= 1;
             } else if let Some(scan) = self.scans.pop_front() {
@@ -164,18 +164,18 @@ impl LoginCounter {
                 break;
             }
         }
-        Ok(self.due.is_empty() && self.scans.is_empty())
+        Ok(self.pending_keys.is_empty() && self.scans.is_empty())
     }
 
     /// Returns each tenant's active logins at `now`, rounded down to whole seconds.
     pub fn count(&mut self, now: UnixMs, position: Position) -> BTreeMap<TenantId, ActiveLogins> {
         let now_s = (now.0 / 1_000) as u32;
-        let rows = self.active.count(now_s, self.owners.len());
+        let owner_counts = self.active.count(now_s, self.owners.len());
         let at = UnixMs(u64::from(now_s) * 1_000);
 
         let mut tenants = BTreeMap::new();
         for ((tenant, client), owner) in &self.owners {
-            let count = rows[*owner as usize].active;
+            let count = owner_counts[*owner as usize].active;
             let logins = tenants.entry(tenant.clone()).or_insert_with(|| ActiveLogins {
                 position,
                 at,
@@ -196,9 +196,9 @@ impl LoginCounter {
             logins.clients.truncate(limits::COUNTED_CLIENTS_MAX);
         }
 
-        let totals: Vec<_> = rows.iter().map(|rows| rows.total).collect();
-        let idle = totals.iter().filter(|totals| **totals == 0).count();
-        if idle > IDLE_OWNERS_MAX.max(totals.len() / 2) {
+        let totals: Vec<_> = owner_counts.iter().map(|rows| rows.total).collect();
+        let idle_owner_count = totals.iter().filter(|totals| **totals == 0).count();
+        if idle_owner_count > IDLE_OWNERS_MAX.max(totals.len() / 2) {
             self.prune_idle_owners(&totals);
         }
         tenants
@@ -206,19 +206,19 @@ impl LoginCounter {
 
     /// Removes the clients without a family, and renumbers the remaining owners.
     fn prune_idle_owners(&mut self, totals: &[u64]) {
-        let mut numbers = vec![0; totals.len()];
+        let mut new_indexes = vec![0; totals.len()];
         let mut next = 0;
         self.owners.retain(|(_, client), owner| {
             let old = *owner as usize;
             let is_retained = client.is_none() || totals[old] > 0;
             if is_retained {
-                numbers[old] = next;
+                new_indexes[old] = next;
                 *owner = next;
                 next += 1;
             }
             is_retained
         });
-        self.active.renumber(&numbers);
+        self.active.renumber(&new_indexes);
     }
 
     fn owner_index(&mut self, tenant: &TenantId, client: Option<&ClientId>) -> u32 {
@@ -293,7 +293,7 @@ impl LoginCounter {
         self.scans.push_back(PendingScan::new(id, Candidates::for_families(id, matching)));
 
         if let Some(session) = &matching.session {
-            self.due.insert(keys::session(id, session));
+            self.pending_keys.insert(keys::session(id, session));
         } else if can_match_sessions(matching) {
             let source = Candidates::for_sessions(id, matching);
             let is_full_scan =
@@ -321,9 +321,9 @@ impl LoginCounter {
     ) -> RowsResult<usize> {
         let PendingScan { tenant: id, source, kind, after } = &scan;
         let (from, to) = source.range(id, *kind, after.as_ref());
-        let found = tables.scan(&from, &to, rows_max)?;
+        let entries = tables.scan(&from, &to, rows_max)?;
 
-        for (key, _) in &found {
+        for (key, _) in &entries {
             let key = match *kind {
                 kind::SESSION => source.session(key).map(|name| keys::session(id, &name)),
                 _ => source.family(key).map(|(family, _)| keys::family(id, family)),
@@ -335,11 +335,11 @@ impl LoginCounter {
             }
         }
 
-        if found.len() == rows_max {
-            scan.after = found.last().map(|(key, _)| key.to_vec());
+        if entries.len() == rows_max {
+            scan.after = entries.last().map(|(key, _)| key.to_vec());
             self.scans.push_front(scan);
         }
-        Ok(found.len())
+        Ok(entries.len())
     }
 
     fn recount_family(&mut self, rows: TenantRows<'_>, key: Vec<u8>) -> RowsResult<()> {
@@ -366,11 +366,11 @@ impl LoginCounter {
         // A child family ends with its parent, so evaluate the children again if the parent has
         // changed.
         if self.active.set(key_hash, active, is_independent) != active || loaded.is_none() {
-            for child in self.children_of(key_hash).cloned().collect::<Vec<_>>() {
+            for child in self.child_families(key_hash).cloned().collect::<Vec<_>>() {
                 if loaded.is_none() {
                     self.children.remove(&child);
                 }
-                self.due.insert(child.1);
+                self.pending_keys.insert(child.1);
             }
         }
         Ok(())
@@ -389,8 +389,8 @@ impl LoginCounter {
         // If a counted session has changed, recount its families. A session that becomes active
         // again needs no scan here, because lifting its suspension already queues its families.
         if old.is_some() && old != new {
-            let bound = keys::family_index(rows.id(), index::SESSION, &[name.as_str()]);
-            self.scans.push_back(PendingScan::new(rows.id(), Candidates::Index(bound)));
+            let bound_families = keys::family_index(rows.id(), index::SESSION, &[name.as_str()]);
+            self.scans.push_back(PendingScan::new(rows.id(), Candidates::Index(bound_families)));
         }
         Ok(())
     }

@@ -92,10 +92,10 @@ impl MatchCounter {
         };
 
         // Then count the records and Redis keys.
-        let decoded = Tenant::require(tables, tenant)?;
+        let loaded_tenant = Tenant::require(tables, tenant)?;
         for _ in 0..rows_max.div_ceil(PAGE_ROWS).max(1) {
             let Some(&kind) = self.kinds.last() else { break };
-            let is_complete = self.count_page(decoded.rows(tables, now), kind, &mut count)?;
+            let is_complete = self.count_page(loaded_tenant.rows(tables, now), kind, &mut count)?;
             let KindProgress { rows, bytes, .. } = self.progress;
             if is_complete || rows > limits::COUNT_EXACT_MAX || bytes > KIND_BYTES_MAX {
                 count.others_exact &= is_complete;
@@ -132,9 +132,9 @@ impl MatchCounter {
             None => keys::tenant_range(kind, rows.id()),
         };
         let from = self.progress.after.as_deref().map_or(first, keys::successor);
-        let found = rows.tables.scan(&from, &to, PAGE_ROWS)?;
+        let page = rows.tables.scan(&from, &to, PAGE_ROWS)?;
 
-        for (entry, value) in &found {
+        for (entry, value) in &page {
             self.progress.after = Some(entry.to_vec());
             self.progress.rows += 1;
             let (key, row) = match &self.progress.index {
@@ -150,10 +150,10 @@ impl MatchCounter {
             self.progress.bytes += row.len();
             match kind {
                 kind::RECORD => count.records += u64::from(self.matches_record(rows, key, &row)?),
-                _ => count.redis_keys += u64::from(self.matches_key(rows, key, &row)?),
+                _ => count.redis_keys += u64::from(self.matches_redis_key(rows, key, &row)?),
             }
         }
-        Ok(found.len() < PAGE_ROWS)
+        Ok(page.len() < PAGE_ROWS)
     }
 
     fn matches_record(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
@@ -166,10 +166,10 @@ impl MatchCounter {
                 &logins::stored_roots(rows, &kind, &row)?,
                 row.expires_at,
             )?
-            && !delete::is_cut(rows.tables, rows.id(), &kind, &row.index)?)
+            && !delete::is_bulk_deleted(rows.tables, rows.id(), &kind, &row.index)?)
     }
 
-    fn matches_key(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
+    fn matches_redis_key(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
         let head = redis::KeyHead::decode(rows.tables, row)?;
         let Some(owner) = &head.owner else { return Ok(false) };
         Ok(self.matches_roots(rows, &owner.roots(), head.end.map(|end| end.at))?

@@ -53,8 +53,8 @@ pub(crate) fn check_limits<'a>(
     };
 
     let mut delay = None;
-    let counts = [(Some(guesser), limits.misses_per_guesser), (None, limits.misses_per_tenant)];
-    for (scope, max) in counts {
+    let scopes = [(Some(guesser), limits.misses_per_guesser), (None, limits.misses_per_tenant)];
+    for (scope, max) in scopes {
         let misses: Option<Misses> = read_row(tables, &keys::record::attempts(id, kind, scope))?;
         if let Some(misses) = misses.filter(|window| now < window.ends_at && window.count >= max) {
             delay = delay.max(Some(misses.ends_at.since(now)));
@@ -113,9 +113,9 @@ fn first_by_index(
     for _ in 0..limits::NEWEST_RECORDS_MAX.div_ceil(limits::FIND_ROWS_MAX) {
         let page = view::page(ctx.tenant_rows(tenant), kind, index, after.as_ref(), 1, view::get)?;
         after = page.next;
-        let found = page.records.into_iter().next();
-        if found.is_some() || after.is_none() || ctx.level < Level::OF_LASTING_REVOCATIONS {
-            return Ok(found);
+        let record = page.records.into_iter().next();
+        if record.is_some() || after.is_none() || ctx.level < Level::OF_LASTING_REVOCATIONS {
+            return Ok(record);
         }
         if ctx.tables.is_spent() {
             return Err(Refusal::too_costly().into());
@@ -127,20 +127,20 @@ fn first_by_index(
 /// Applies `LookUpRecord`, and counts a miss if the key is unknown.
 pub(crate) fn look_up(ctx: &mut Context<'_>, tenant: &Tenant, command: &LookUpRecord) -> Outcome {
     let guard = check_limits(ctx.tenant_rows(tenant), &command.kind, Some(&command.guesser))?;
-    let found = match &command.by {
+    let record = match &command.by {
         RecordName::Key(key) => view::get(ctx.tenant_rows(tenant), &command.kind, key)?,
         RecordName::Index(index) => first_by_index(ctx, tenant, &command.kind, index)?,
     };
 
-    match found {
+    match record {
         Some(view) => Ok(Done::RecordFound(Box::new(view))),
         None => {
             // Looking up an expired or revoked record is not a guess, because the caller knew a
             // real key. An example is a device that continues to poll. Older releases count it as a
             // miss anyway.
-            let guessed =
+            let is_guess =
                 ctx.level < Level::OF_GRANTS || !record_existed(ctx, &tenant.id, command)?;
-            if guessed {
+            if is_guess {
                 record_miss(ctx, &tenant.id, &command.kind, guard)?;
             }
             Err(Refusal::NotFound.into())

@@ -30,12 +30,12 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
     let from = keys::record::collectable_from(id, kind, UnixMs(0));
     let to = keys::record::collectable_from(id, kind, before);
     // Read one extra entry to detect whether more records remain.
-    let mut due = ctx.tables.scan(&from, &to, rows_max + 1)?;
-    let mut more = due.len() > rows_max;
-    due.truncate(rows_max);
+    let mut expired_entries = ctx.tables.scan(&from, &to, rows_max + 1)?;
+    let mut more = expired_entries.len() > rows_max;
+    expired_entries.truncate(rows_max);
 
     let mut count = 0;
-    for (entry, _) in &due {
+    for (entry, _) in &expired_entries {
         if ctx.tables.is_spent() {
             more = true;
             break;

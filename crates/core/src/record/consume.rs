@@ -60,8 +60,9 @@ pub(crate) fn check_code(
     let loaded = super::load(rows, &command.kind, &command.key)?;
 
     // Case 1: the record doesn't exist.
-    let found = loaded.filter(|record| record.unspent().is_some() || record.tombstone().is_some());
-    let Some(loaded) = found else {
+    let candidate =
+        loaded.filter(|record| record.unspent().is_some() || record.tombstone().is_some());
+    let Some(loaded) = candidate else {
         attempts::record_miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::NotFound.into());
     };
@@ -81,7 +82,7 @@ pub(crate) fn check_code(
         if command.revoke_on_replay
             && let Some(family) = family
         {
-            revoke(ctx, tenant, family)?;
+            revoke_issued_tokens(ctx, tenant, family)?;
         }
         if command.revoke_on_replay
             && let Some(grant) = &loaded.row.roots.grant
@@ -100,7 +101,11 @@ pub(crate) fn check_code(
 }
 
 /// Revokes the family or access tokens that were issued for a replayed code.
-fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, family: FamilyId) -> RowsResult<()> {
+fn revoke_issued_tokens(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    family: FamilyId,
+) -> RowsResult<()> {
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let Some(mut loaded) = family::load(rows, family)? else {
         // No family exists, so deny the access tokens that carry its id. Older releases don't, so
@@ -112,12 +117,12 @@ fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, family: FamilyId) -> RowsResul
     let is_revoked = loaded.revoked.as_ref().is_some_and(RevokedBy::is_permanent);
     let needs_revocation =
         !is_revoked || family::revoke::needs_revocation(rows, ctx.level, family, &loaded)?;
-    let by = ctx.revocation(RevocationCause::CodeReplay, None);
+    let revocation = ctx.revocation(RevocationCause::CodeReplay, None);
     if loaded.row.dead.is_none() && needs_revocation {
-        family::revoke::mark_revoked(ctx, &tenant.id, family, &mut loaded, by);
+        family::revoke::mark_revoked(ctx, &tenant.id, family, &mut loaded, revocation);
         return Ok(());
     }
-    family::revoke::notify_views(ctx, &tenant.id, family, loaded, by)
+    family::revoke::notify_views(ctx, &tenant.id, family, loaded, revocation)
 }
 
 /// Consumes a record that [`check_code`] has accepted, and returns its content. The record becomes

@@ -28,7 +28,7 @@ pub(crate) struct RecordCut {
 
 /// Returns whether a bulk deletion has deleted a record with these index keys. A deletion applies
 /// only if the record had the index key before it.
-pub(crate) fn is_cut(
+pub(crate) fn is_bulk_deleted(
     tables: &dyn ReadTables,
     id: &TenantId,
     kind: &RecordKind,
@@ -96,7 +96,11 @@ pub(crate) fn tombstone(row: &RecordRow) -> Option<RecordRow> {
 
 /// Applies `DeleteRecords`: stores a [`RecordCut`], and schedules the sweep that removes its
 /// records.
-pub(crate) fn cut(ctx: &mut Context<'_>, id: &TenantId, command: &DeleteRecords) -> Outcome {
+pub(crate) fn delete_by_index(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    command: &DeleteRecords,
+) -> Outcome {
     let key = keys::record_cut(id, &command.kind, &command.index);
     let old: Option<RecordCut> = read_row(ctx.tables, &key)?;
     assert!(old.is_none_or(|old| old.position < ctx.position), "the stored cut must be older");

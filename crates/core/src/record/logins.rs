@@ -136,10 +136,10 @@ pub(crate) fn record_cutoff(
         None => return Ok(None),
     };
 
-    let mut changed = tenant.clone();
-    changed.row.cutoffs = Some(cutoffs);
-    tenant::store(ctx, &changed.id, &changed.row)?;
-    Ok(Some(changed))
+    let mut updated_tenant = tenant.clone();
+    updated_tenant.row.cutoffs = Some(cutoffs);
+    tenant::store(ctx, &updated_tenant.id, &updated_tenant.row)?;
+    Ok(Some(updated_tenant))
 }
 
 /// Whether a logout of all users would end this record now.
@@ -172,10 +172,10 @@ pub(super) fn new_roots<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     row: &'a RecordRow,
-    before: Option<&RecordRow>,
+    previous: Option<&RecordRow>,
 ) -> RowsResult<Roots<'a>> {
-    let is_continued = before.is_some_and(|before| before.origin == row.origin);
-    roots_since(rows, kind, row, if is_continued { row.rooted } else { row.origin })
+    let is_new_version = previous.is_some_and(|previous| previous.origin == row.origin);
+    roots_since(rows, kind, row, if is_new_version { row.rooted } else { row.origin })
 }
 
 /// Returns whether a restore has invalidated this record because it could be a login. That is

@@ -22,10 +22,10 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
     check_replaceable(loaded.as_ref(), ctx, command)?;
 
-    let before = loaded.as_ref().and_then(|loaded| loaded.visible(ctx.now));
+    let previous = loaded.as_ref().and_then(|loaded| loaded.visible(ctx.now));
     let keep = kind::settings(ctx.tables, id, &command.kind)?.on_expiry == OnExpiry::Keep;
     let ends_at = ends_at(ctx, command.lifetime, command.ends_at)?;
-    let mut row = new_row(ctx, before, command, keep, ends_at);
+    let mut row = new_row(ctx, previous, command, keep, ends_at);
     if let Some(source) = &command.made_from {
         inherit(ctx, tenant, source, &mut row)?;
     }
@@ -41,7 +41,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
         row.origin = row.origin.min(session_auth);
     }
 
-    let new_roots = logins::new_roots(ctx.tenant_rows(tenant), &command.kind, &row, before)?;
+    let new_roots = logins::new_roots(ctx.tenant_rows(tenant), &command.kind, &row, previous)?;
     if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &new_roots)? {
         return Err(by.refusal().into());
     }
@@ -50,7 +50,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     // before the restore. That code or login may have been revoked after the backup.
     if let Some(restored) =
         tenant.restored.as_ref().filter(|restore| restore.ends_record(row.origin))
-        && before.is_none()
+        && previous.is_none()
         && !row.is_permanent()
     {
         return Err(restored.to_revocation().refusal().into());
@@ -115,13 +115,13 @@ pub(super) fn ends_at(
 
 /// Returns the index keys, each with the position at which it was added to the record.
 pub(super) fn index_keys(
-    before: Option<&RecordRow>,
+    previous: Option<&RecordRow>,
     index: &[KeyDigest],
     position: Position,
 ) -> Vec<IndexKey> {
     let since = |digest: &KeyDigest| {
         let existing =
-            before.and_then(|row| row.index.iter().find(|existing| existing.digest == *digest));
+            previous.and_then(|row| row.index.iter().find(|existing| existing.digest == *digest));
         existing.map_or(position, |existing| existing.since)
     };
     index.iter().map(|digest| IndexKey { digest: *digest, since: since(digest) }).collect()
@@ -161,25 +161,25 @@ fn inherit(
 
 fn new_row(
     ctx: &Context<'_>,
-    before: Option<&RecordRow>,
+    previous: Option<&RecordRow>,
     command: &PutRecord,
     keep: bool,
     ends_at: Option<UnixMs>,
 ) -> RecordRow {
     let position = ctx.position;
-    let created = before.map_or(position, |row| row.created);
-    let origin = before.map_or(position, |row| row.origin);
+    let created = previous.map_or(position, |row| row.created);
+    let origin = previous.map_or(position, |row| row.origin);
 
     let mut row = RecordRow {
         value: command.value.clone(),
-        version: before.map_or(0, |row| row.version).saturating_add(1),
+        version: previous.map_or(0, |row| row.version).saturating_add(1),
         created,
-        created_at: before.map_or(ctx.now, |row| row.created_at),
+        created_at: previous.map_or(ctx.now, |row| row.created_at),
         origin: origin.min(command.authenticated_at.unwrap_or(origin)),
         authenticated_at: command.authenticated_at,
         expires_at: ends_at,
         keep,
-        index: index_keys(before, &command.index, position),
+        index: index_keys(previous, &command.index, position),
         roots: command.roots.clone(),
         rooted: position,
         family: command.family,

@@ -30,7 +30,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsR
 
 /// Removes a record whose entry in the expiry index is due. Each record has exactly one such entry.
 fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
-    let (id, kind, key) = keys::record::parse_record(target).expect("the key is a record's row key");
+    let (id, kind, key) =
+        keys::record::parse_record(target).expect("the key is a record's row key");
     let bytes = ctx.tables.get(target)?;
     let row: Option<RecordRow> = bytes.as_deref().map(decode_row).transpose()?;
 
@@ -53,9 +54,9 @@ fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsRes
 /// Removes one batch of the records that a bulk deletion covers. Schedules another visit if records
 /// remain, and otherwise removes the deletion's own row.
 fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
-    let mark = ctx.tables.get(entry)?;
-    if let Some(mark) = &mark {
-        ctx.delete(entry, mark);
+    let entry_value = ctx.tables.get(entry)?;
+    if let Some(entry_value) = &entry_value {
+        ctx.delete(entry, entry_value);
     }
 
     let (Some((id, kind, index)), Some(bytes)) =
@@ -90,7 +91,11 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<V
         let row: RecordRow = decode_row(&bytes)?;
 
         // The deletion spares a record that got the index key only afterwards.
-        if row.index.iter().any(|known| known.digest == index && known.since < cut.position) {
+        if row
+            .index
+            .iter()
+            .any(|index_key| index_key.digest == index && index_key.since < cut.position)
+        {
             let path = RecordPath { id: &id, kind: &kind, key: &key };
             let remaining = tombstone(&row);
             visit.reclaimed += u32::from(remaining.is_none());
@@ -103,9 +108,9 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<V
         visit.reclaimed += 1;
     } else {
         ctx.put(target.to_vec(), Some(&bytes), encode(&cut));
-        let next = ctx.now.plus(DurationMs(1));
+        let next_visit_at = ctx.now.plus(DurationMs(1));
         // An index entry has no content apart from the format byte.
-        ctx.put(keys::expiry(next, target), None, vec![FORMAT]);
+        ctx.put(keys::expiry(next_visit_at, target), None, vec![FORMAT]);
     }
     Ok(visit)
 }

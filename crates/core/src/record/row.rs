@@ -85,8 +85,8 @@ impl RecordRow {
         assert!(self.index.len() <= limits::INDEX_KEYS_MAX);
         assert!(self.index.is_sorted_by(|a, b| a.digest < b.digest), "index keys are unique");
 
-        let handed_out = self.consumed_at.is_some() && !self.value_kept;
-        assert!(!handed_out || self.value.is_empty(), "a consumed record has no value");
+        let is_value_taken = self.consumed_at.is_some() && !self.value_kept;
+        assert!(!is_value_taken || self.value.is_empty(), "a consumed record has no value");
         assert!(!self.deleted || self.consumed_at.is_some(), "only tombstones are marked deleted");
 
         let has_bounded_lifetime = self.roots.is_empty()
@@ -126,9 +126,10 @@ impl RecordRow {
     pub(crate) fn reclaimable_at(&self) -> Option<UnixMs> {
         let expires_at = self.expires_at;
         match self.consumed_at {
-            Some(at) => {
-                let life = expires_at.unwrap_or_else(|| at.plus(limits::RECORD_LIFETIME_MAX));
-                Some(life.max(at).plus(limits::RETENTION))
+            Some(consumed_at) => {
+                let lifetime_end =
+                    expires_at.unwrap_or_else(|| consumed_at.plus(limits::RECORD_LIFETIME_MAX));
+                Some(lifetime_end.max(consumed_at).plus(limits::RETENTION))
             }
             None if !self.keep => expires_at.map(|at| at.plus(limits::RETENTION)),
             None if self.roots.is_empty() => None,

@@ -37,13 +37,13 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
     let key = keys::seen(&tenant.id, &command.kind, &command.issuer, &command.key);
     let old = ctx.tables.get(&key)?;
     let stored: Option<Seen> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-    let stored = stored.map_or(UnixMs(0), |seen| seen.expires_at);
-    if expires_at > stored {
+    let stored_expiry = stored.map_or(UnixMs(0), |seen| seen.expires_at);
+    if expires_at > stored_expiry {
         // If a replay claims a later expiry, the proof is remembered until then.
         expiry::put(ctx, key, old.as_ref(), &Seen { expires_at }, expires_at)?;
     }
 
-    if ctx.now < stored || may_predate_restore(tenant, command, ctx.now) {
+    if ctx.now < stored_expiry || may_predate_restore(tenant, command, ctx.now) {
         return Err(Refusal::Replay.into());
     }
     Ok(Done::Fresh)
@@ -59,6 +59,7 @@ fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
     // Ignore a time of issue that is further in the future than clock skew explains. A verifier
     // that accepts such a proof now may have accepted it before the restore, too.
     let issued_at = proof.issued_at.filter(|issued_at| *issued_at <= now.plus(PROOF_SKEW));
-    let is_newer = issued_at.is_some_and(|issued_at| issued_at > restored.at.plus(PROOF_SKEW));
-    !is_newer && proof.expires_at <= restored.proofs_until
+    let is_issued_after_restore =
+        issued_at.is_some_and(|issued_at| issued_at > restored.at.plus(PROOF_SKEW));
+    !is_issued_after_restore && proof.expires_at <= restored.proofs_until
 }

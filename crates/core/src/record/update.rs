@@ -33,8 +33,8 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
 
     let old = &loaded.row;
     Refusal::check_version(command.version, old.version)?;
-    let end = ends_at(ctx, command.lifetime, command.ends_at)?;
-    if let (Some(at), None) = (old.expires_at.filter(|at| ctx.now >= *at), end) {
+    let new_expiry = ends_at(ctx, command.lifetime, command.ends_at)?;
+    if let (Some(at), None) = (old.expires_at.filter(|at| ctx.now >= *at), new_expiry) {
         // The record has expired, and is only kept until a caller collects it. An update without a
         // new expiry does not make it valid again.
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
@@ -57,15 +57,15 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     if let Some(index) = &command.index {
         row.index = index_keys(Some(old), index, ctx.position);
     }
-    if end.is_some() {
-        row.expires_at = end;
-        row.last = end.filter(|_| row.idle.is_some());
+    if new_expiry.is_some() {
+        row.expires_at = new_expiry;
+        row.last = new_expiry.filter(|_| row.idle.is_some());
     }
 
     // Track which command set the expiry, so that the expiry can be corrected if the clock is set
     // back. `None` stands for the position in `rooted`.
     if ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION {
-        if end.is_some() {
+        if new_expiry.is_some() {
             (row.end_set, row.is_end_absolute) = (None, command.ends_at.is_some());
         } else if command.has_changes() && old.expires_at.is_some() {
             row.end_set = old.end_set.or(Some(old.rooted));

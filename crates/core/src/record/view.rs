@@ -13,7 +13,7 @@ use crate::tenant::TenantRows;
 /// record. It is either [`get`] or [`get_deletable`].
 type RecordReader = fn(TenantRows<'_>, &RecordKind, &KeyDigest) -> RowsResult<Option<RecordView>>;
 
-fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> RecordView {
+fn build_view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> RecordView {
     RecordView {
         kind: kind.clone(),
         key: *key,
@@ -40,7 +40,9 @@ pub(crate) fn get(
     key: &KeyDigest,
 ) -> RowsResult<Option<RecordView>> {
     let loaded = super::load(rows, kind, key)?;
-    Ok(loaded.and_then(|loaded| loaded.visible(rows.now).map(|row| view(kind, key, row, rows.now))))
+    Ok(loaded.and_then(|loaded| {
+        loaded.visible(rows.now).map(|row| build_view(kind, key, row, rows.now))
+    }))
 }
 
 /// Returns the record under `key` if it can be deleted, even if it is suspended.
@@ -50,8 +52,9 @@ pub(crate) fn get_deletable(
     key: &KeyDigest,
 ) -> RowsResult<Option<RecordView>> {
     let loaded = super::load(rows, kind, key)?;
-    Ok(loaded
-        .and_then(|loaded| loaded.existing(rows.now).map(|row| view(kind, key, row, rows.now))))
+    Ok(loaded.and_then(|loaded| {
+        loaded.existing(rows.now).map(|row| build_view(kind, key, row, rows.now))
+    }))
 }
 
 /// Returns the most recently created record with the index key `index`, among the records that
@@ -71,10 +74,10 @@ pub(crate) fn newest(
 
     let mut newest: Option<RecordView> = None;
     for key in entries.iter().filter_map(|(entry, _)| keys::record::indexed_key(entry)) {
-        if let Some(found) = read_record(rows, kind, &key)?
-            && newest.as_ref().is_none_or(|newest| newest.created < found.created)
+        if let Some(record) = read_record(rows, kind, &key)?
+            && newest.as_ref().is_none_or(|newest| newest.created < record.created)
         {
-            newest = Some(found);
+            newest = Some(record);
         }
         if rows.tables.is_spent() {
             return Err(Refusal::too_costly().into());
@@ -108,13 +111,13 @@ pub(crate) fn page(
         for (entry, _) in &entries {
             let Some(key) = keys::record::indexed_key(entry) else { continue };
             scanned += 1;
-            if let Some(found) = read_record(rows, kind, &key)? {
-                bytes += found.value.len();
+            if let Some(record) = read_record(rows, kind, &key)? {
+                bytes += record.value.len();
                 // The cursor has not passed this record yet, so the next page begins with it.
                 if bytes > limits::PAGE_BYTES_MAX && !page.records.is_empty() {
                     return Ok(page);
                 }
-                page.records.push(found);
+                page.records.push(record);
             }
 
             page.next = Some(key);

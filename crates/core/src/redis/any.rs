@@ -29,7 +29,7 @@ impl Runnable for AnyCommand {
             }
             Self::Delete { names } => {
                 // Validate all names first, so that a refused command deletes nothing.
-                names.iter().try_for_each(|name| keys.check(name, 0))?;
+                names.iter().try_for_each(|name| keys.check_sizes(name, 0))?;
                 let mut count = 0;
                 for name in names {
                     count += usize::from(keys.delete(name)?);
@@ -43,9 +43,9 @@ impl Runnable for AnyCommand {
             Self::TimeLeft { name, in_seconds } => {
                 let now = keys.now;
                 expiry_reply(keys, name, |end| {
-                    let left = end.since(now).0;
+                    let remaining_ms = end.since(now).0;
                     // Round to the nearest second, as Redis does.
-                    if *in_seconds { (left + 500) / 1_000 } else { left }
+                    if *in_seconds { (remaining_ms + 500) / 1_000 } else { remaining_ms }
                 })?
             }
             Self::EndTime { name, in_seconds } => {
@@ -59,10 +59,12 @@ impl Runnable for AnyCommand {
                 keys.delete_hidden_if_expiring(name, EndChange::Set(*end))?;
                 let Some(key) = keys.get(name)? else { return Ok(false.into()) };
 
-                let old = key.end.map(|end| end.at);
+                let old_expiry = key.end.map(|end| end.at);
                 let change = EndChange::Set(*end);
-                let new = keys.resolve_expiry(change, None).map_or(UnixMs(0), |end| end.at);
-                (should_replace_expiry(*when, old, new) && keys.set_expiry(name, change)?).into()
+                let new_expiry = keys.resolve_expiry(change, None).map_or(UnixMs(0), |end| end.at);
+                (should_replace_expiry(*when, old_expiry, new_expiry)
+                    && keys.set_expiry(name, change)?)
+                .into()
             }
             Self::Persist { name } => {
                 let has_expiry = keys.get(name)?.is_some_and(|key| key.end.is_some());

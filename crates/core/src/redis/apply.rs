@@ -38,16 +38,16 @@ pub(crate) fn run(
     }
 
     let mut work = Work::NONE;
-    let planned = plan(ctx, rows, command, &mut work);
-    if let Ok(Plan { flushed: Some(all), .. }) = planned {
-        if all {
+    let plan_result = plan_changes(ctx, rows, command, &mut work);
+    if let Ok(Plan { flushed: Some(all_databases), .. }) = plan_result {
+        if all_databases {
             flush::begin_all(ctx, &tenant.id)?
         } else {
             flush::begin(ctx, &tenant.id, command.db)?
         }
     }
 
-    let outcome = match planned {
+    let outcome = match plan_result {
         Ok(Plan { replies, notices, changes: OwnedChanges { keys, unreadable, late }, .. }) => {
             write::write_changes(ctx, &tenant.id, command.db, &command.owner_rules, keys)?;
             notices
@@ -87,14 +87,14 @@ struct Plan {
 ///
 /// A returned refusal applies to the first step, or to all steps if the batch is atomic. Sets
 /// `work` to the cost of the most expensive attempt.
-fn plan(
+fn plan_changes(
     ctx: &Context<'_>,
     rows: DatabaseRows<'_>,
     command: &RunKeys,
     work: &mut Work,
 ) -> Result<Plan, CommandAbort> {
     // A long pipeline continues in another entry, so that it doesn't starve other requests.
-    let (max, soft_limit) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
+    let (hard_limit, soft_limit) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
         (false, _) => (Work::UNLIMITED, Work::UNLIMITED),
         (true, true) => (Work::COMMAND, Work::COMMAND),
         (true, false) => (Work::COMMAND, Work::STEP),
@@ -105,7 +105,7 @@ fn plan(
     let mut steps = &command.steps[..];
     loop {
         let mut draft =
-            Draft::new(rows, ctx.now, ctx.position).with_budget(max).at_level(ctx.level);
+            Draft::new(rows, ctx.now, ctx.position).with_budget(hard_limit).at_level(ctx.level);
         draft.owner_rules = &command.owner_rules;
         draft.search_cost = (searches_sessions && !command.whole).then_some(Work::NONE);
         let BatchResult { replies, exceeded_limit } = draft.run_all(steps, soft_limit)?;
@@ -133,8 +133,8 @@ fn plan(
 
         // Determine the owner of each changed key from the key's final value.
         let position = ctx.position;
-        let former = draft.former_owners();
-        let paged = draft.paged_sessions();
+        let former_owners = draft.former_owners();
+        let paged_sessions = draft.paged_sessions();
         let changes_suspended = draft.changes_suspended_session();
         let adopted = std::mem::take(&mut draft.adopted);
         let (flushed, keys) = draft.into_changes();
@@ -142,13 +142,13 @@ fn plan(
             rows,
             command,
             steps,
-            former,
-            paged,
+            former_owners,
+            paged_sessions,
             adopted,
             position,
             budget: &budget,
         };
-        let assigned = if changes_suspended {
+        let assignment_result = if changes_suspended {
             Err(CommandAbort::Refused(RedisError::OwnerSuspended))
         } else {
             assignment.run(keys)
@@ -157,11 +157,18 @@ fn plan(
 
         // Only the step that causes a refusal should be refused. Retry with fewer steps, until they
         // succeed or only one step is left.
-        steps = match assigned {
+        steps = match assignment_result {
             Err(CommandAbort::Refused(_)) if !command.whole && steps.len() > 1 => {
                 &steps[..if budget.is_spent() { 1 } else { steps.len() / 2 }]
             }
-            assigned => return assigned.map(|changes| Plan { replies, flushed, changes, notices }),
+            assignment_result => {
+                return assignment_result.map(|changes| Plan {
+                    replies,
+                    flushed,
+                    changes,
+                    notices,
+                });
+            }
         };
     }
 }

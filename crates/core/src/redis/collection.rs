@@ -168,16 +168,16 @@ impl Collection {
 
     /// Converts a collection without pages to an inline value.
     pub(super) fn into_value(self) -> KeyValue {
-        let all = self.members.into_members().into_iter();
+        let members = self.members.into_members().into_iter();
         match self.kind {
             KeyType::Text => KeyValue::empty(self.kind),
             KeyType::Hash => {
-                KeyValue::Hash(all.map(|member| (member.name, member.value)).collect())
+                KeyValue::Hash(members.map(|member| (member.name, member.value)).collect())
             }
-            KeyType::List => KeyValue::List(all.map(|member| member.value).collect()),
-            KeyType::Set => KeyValue::Set(all.map(|member| member.name).collect()),
+            KeyType::List => KeyValue::List(members.map(|member| member.value).collect()),
+            KeyType::Set => KeyValue::Set(members.map(|member| member.name).collect()),
             KeyType::Sorted => KeyValue::Sorted(
-                all.map(|member| (member.name, decode_score(member.number))).collect(),
+                members.map(|member| (member.name, decode_score(member.number))).collect(),
             ),
         }
     }

@@ -51,13 +51,13 @@ pub(super) fn combine_sets(
     operation: Combination,
 ) -> Result<Scores, CommandAbort> {
     // Process a repeated key only once. The first key stays first, as a difference requires.
-    let mut rest = Vec::from_iter(names.iter().skip(1));
-    rest.sort_unstable();
-    rest.dedup();
+    let mut other_names = Vec::from_iter(names.iter().skip(1));
+    other_names.sort_unstable();
+    other_names.dedup();
 
     let mut operands = Vec::new();
     let kind = KeyType::Set;
-    for name in names.first().into_iter().chain(rest) {
+    for name in names.first().into_iter().chain(other_names) {
         operands.push(Operand { name, kind, weight: 1.0, len: keys.members(name, kind)?.len()? });
     }
     combine(keys, operands, operation, Aggregate::Min)

@@ -82,14 +82,14 @@ struct CachedKey {
 impl CachedKey {
     /// Marks the key as changed, and returns the additional cost of writing it.
     fn mark_changed(&mut self, name: &Bytes) -> Work {
-        let grown = self.bytes.saturating_sub(self.bytes_charged);
-        self.bytes_charged += grown;
+        let added_bytes = self.bytes.saturating_sub(self.bytes_charged);
+        self.bytes_charged += added_bytes;
         if std::mem::replace(&mut self.is_changed, true) {
-            Work::written(grown)
+            Work::written(added_bytes)
         } else {
             // The first change also pays for reading the old row again, and for updating the expiry
             // index.
-            Work::rows(3) + Work::written(name.len() + grown)
+            Work::rows(3) + Work::written(name.len() + added_bytes)
         }
     }
 }
@@ -99,7 +99,7 @@ pub struct Draft<'a> {
     source: Box<dyn KeySource + 'a>,
     pub(super) now: UnixMs,
     pub(super) position: Position,
-    touched: BTreeMap<Bytes, CachedKey>,
+    cached_keys: BTreeMap<Bytes, CachedKey>,
     /// Set after a flush: `true` for all databases of the tenant, `false` for this database.
     flushed: Option<bool>,
     /// Bytes of the values that were read.
@@ -160,15 +160,15 @@ pub(super) trait Runnable {
 impl From<CommandAbort> for Error {
     /// Converts the abort for callers that read a collection without running a Redis command. Such
     /// a read is only ever refused for exceeding its budget.
-    fn from(stop: CommandAbort) -> Self {
-        match stop {
+    fn from(abort: CommandAbort) -> Self {
+        match abort {
             CommandAbort::Refused(_) => Refusal::too_costly().into(),
             CommandAbort::Failed(error) => error.into(),
         }
     }
 }
 
-fn check_value(bytes: usize) -> Result<(), RedisError> {
+fn check_value_size(bytes: usize) -> Result<(), RedisError> {
     let fits = bytes <= limits::KEY_VALUE_BYTES_MAX;
     fits.then_some(()).ok_or(RedisError::ValueTooLarge { bytes: bytes as u64 })
 }
@@ -181,7 +181,7 @@ impl<'a> Draft<'a> {
             source: Box::new(source),
             now,
             position,
-            touched: BTreeMap::new(),
+            cached_keys: BTreeMap::new(),
             flushed: None,
             bytes_read: 0,
             budget: Budget::new(Work::COMMAND),
@@ -235,7 +235,7 @@ impl<'a> Draft<'a> {
         };
 
         let result =
-            result.and_then(|reply| self.settle_suspended(command, &reply).map(|()| reply));
+            result.and_then(|reply| self.apply_to_suspended(command, &reply).map(|()| reply));
         let reply = match result {
             Ok(reply) => reply,
             Err(CommandAbort::Refused(error)) => error.into(),
@@ -294,34 +294,37 @@ impl<'a> Draft<'a> {
     /// hold.
     #[must_use]
     pub fn guards(&self) -> Vec<RedisKeyGuard> {
-        let read = self.touched.iter().filter(|(_, touched)| touched.was_read);
-        read.map(|(name, touched)| RedisKeyGuard {
-            name: name.clone(),
-            changed: touched.read_version,
-        })
-        .collect()
+        let read_keys = self.cached_keys.iter().filter(|(_, cached)| cached.was_read);
+        read_keys
+            .map(|(name, cached)| RedisKeyGuard {
+                name: name.clone(),
+                changed: cached.read_version,
+            })
+            .collect()
     }
 
     /// Returns whether the commands have left all keys as they were, and have published nothing.
     #[must_use]
     pub fn is_unchanged(&self) -> bool {
-        let is_same = |touched: &CachedKey| {
+        let is_key_unchanged = |cached: &CachedKey| {
             // Deleting a key that appears missing changes nothing, unless the key still has a row
             // that could become visible again when its owner is resumed or the clock is set back.
-            let may_reappear = touched.owner.is_some() || touched.has_expired;
-            let was_absent = touched.read_version.is_none() && !may_reappear;
-            !touched.is_changed || was_absent && touched.key.is_none()
+            let may_reappear = cached.owner.is_some() || cached.has_expired;
+            let was_absent = cached.read_version.is_none() && !may_reappear;
+            !cached.is_changed || was_absent && cached.key.is_none()
         };
 
-        self.flushed.is_none() && self.notices.is_empty() && self.touched.values().all(is_same)
+        self.flushed.is_none()
+            && self.notices.is_empty()
+            && self.cached_keys.values().all(is_key_unchanged)
     }
 
     /// Returns whether the commands changed a session whose owner rule has `names=unique`. If the
     /// change is a logout, later writes under the same key name are blocked.
     #[must_use]
-    pub fn may_close_a_name(&self) -> bool {
-        self.touched.values().any(|touched| {
-            touched.is_changed && touched.owner.as_ref().is_some_and(|(owner, _)| owner.closes_name)
+    pub fn may_block_key_name(&self) -> bool {
+        self.cached_keys.values().any(|cached| {
+            cached.is_changed && cached.owner.as_ref().is_some_and(|(owner, _)| owner.closes_name)
         })
     }
 
@@ -337,8 +340,8 @@ impl<'a> Draft<'a> {
     /// Returns [`TablesError`] if the underlying store fails.
     pub fn guards_hold(&mut self, guards: &[RedisKeyGuard]) -> Result<bool, TablesError> {
         for guard in guards {
-            match self.touch(&guard.name) {
-                Ok(touched) if touched.is_changed || touched.read_version != guard.changed => {
+            match self.load_key(&guard.name) {
+                Ok(cached) if cached.is_changed || cached.read_version != guard.changed => {
                     return Ok(false);
                 }
                 Ok(_) | Err(CommandAbort::Refused(_)) => {}
@@ -355,7 +358,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Fails if the key name `name` is too long, or if a value of `bytes` bytes is too large.
-    pub(super) fn check(&self, name: &Bytes, bytes: usize) -> Result<(), RedisError> {
+    pub(super) fn check_sizes(&self, name: &Bytes, bytes: usize) -> Result<(), RedisError> {
         let max = if self.level >= Level::OF_LONG_KEY_NAMES {
             limits::KEY_NAME_BYTES_MAX
         } else {
@@ -364,64 +367,64 @@ impl<'a> Draft<'a> {
         if name.len() > max {
             return Err(RedisError::NameTooLong { bytes: name.len() as u64 });
         }
-        check_value(bytes)
+        check_value_size(bytes)
     }
 
     /// Returns the cached state of a key, and loads the key from storage on first access.
-    fn touch(&mut self, name: &Bytes) -> Result<&mut CachedKey, CommandAbort> {
-        self.check(name, 0)?;
+    fn load_key(&mut self, name: &Bytes) -> Result<&mut CachedKey, CommandAbort> {
+        self.check_sizes(name, 0)?;
         // Charging nothing only checks that the budget isn't exhausted yet.
         self.charge(Work::NONE)?;
 
-        if !self.touched.contains_key(name) {
+        if !self.cached_keys.contains_key(name) {
             let was_read = self.flushed.is_none();
             let found = if was_read { self.source.find(name)? } else { None };
-            let mut touched = CachedKey { was_read, ..CachedKey::default() };
+            let mut cached = CachedKey { was_read, ..CachedKey::default() };
             self.budget.spend(Work::rows(1) + Work::read(name.len()));
 
             if let Some(FoundKey { key, state }) = found {
                 let bytes = key.value.bytes();
                 let elements = key.value.elements();
                 // An owned key also requires reading its owner's cutoff and suspension.
-                let roots = Work::rows(if key.owner.is_some() { 2 } else { 0 });
-                self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
+                let roots_cost = Work::rows(if key.owner.is_some() { 2 } else { 0 });
+                self.budget.spend(roots_cost + Work::read(bytes) + Work::built(elements));
 
-                touched.has_expired = key.ends_at().is_some_and(|end| end <= self.now);
-                touched.owner = key.owner.clone().map(|owner| (owner, state));
-                touched.has_pages = key.pages.is_some();
-                touched.is_protected =
+                cached.has_expired = key.ends_at().is_some_and(|end| end <= self.now);
+                cached.owner = key.owner.clone().map(|owner| (owner, state));
+                cached.has_pages = key.pages.is_some();
+                cached.is_protected =
                     state == KeyState::Suspended && self.level >= Level::OF_HIDDEN_KEY_DELETION;
-                self.has_suspended |= touched.is_protected;
+                self.has_suspended |= cached.is_protected;
 
                 // Expired, revoked and suspended keys appear missing to commands.
                 if state == KeyState::Exists {
                     let changed = key.changed;
                     let mut key = Key::from_row(name, key);
-                    let ended = key.collection.as_mut().map_or(Ok(0), |collection| {
+                    let expired_fields = key.collection.as_mut().map_or(Ok(0), |collection| {
                         collection.open(&*self.source, &self.budget, self.now).expired_count()
                     })?;
 
                     self.search_cost = self.search_cost.map(|before| before + key.search_work());
                     self.bytes_read += bytes;
-                    touched.bytes = key.written_bytes();
-                    touched.read_version = Some(version(changed, ended));
-                    touched.key = Some(key);
+                    cached.bytes = key.written_bytes();
+                    cached.read_version = Some(version(changed, expired_fields));
+                    cached.key = Some(key);
                 }
             }
 
-            self.touched.insert(name.clone(), touched);
+            self.cached_keys.insert(name.clone(), cached);
         }
 
-        Ok(self.touched.get_mut(name).expect("the key was cached above"))
+        Ok(self.cached_keys.get_mut(name).expect("the key was cached above"))
     }
 
     /// Returns the key `name`, if it exists.
     pub(super) fn get(&mut self, name: &Bytes) -> Result<Option<&Key>, CommandAbort> {
-        self.touch(name)?;
+        self.load_key(name)?;
         if self.bytes_read > limits::KEY_READ_BYTES_MAX {
             return Err(RedisError::TooMuch.into());
         }
-        Ok(self.touched[name].key.as_ref())
+        Ok(self.cached_keys[name].key.as_ref())
     }
 
     /// Returns the value of a string key. Fails if the key has another type.
@@ -435,15 +438,14 @@ impl<'a> Draft<'a> {
         self.charge(Work::built(key.value.elements()))?;
         // The size limit of a value doesn't apply to a collection that can move into pages.
         let may_have_pages = key.collection.is_some() && self.level >= Level::OF_PAGED_COLLECTIONS;
-        self.check(name, if may_have_pages { 0 } else { key.bytes() })?;
+        self.check_sizes(name, if may_have_pages { 0 } else { key.bytes() })?;
 
         // Storing a key whose expiry has already passed deletes the key.
         let key = Some(key).filter(|key| key.end.is_none_or(|end| end.at > self.now));
-        let touched = self.touch(name)?;
-        touched.bytes = key.as_ref().map_or(0, Key::written_bytes);
-        let is_deleted =
-            std::mem::replace(&mut touched.key, key).is_some() && touched.key.is_none();
-        let write_cost = touched.mark_changed(name);
+        let cached = self.load_key(name)?;
+        cached.bytes = key.as_ref().map_or(0, Key::written_bytes);
+        let is_deleted = std::mem::replace(&mut cached.key, key).is_some() && cached.key.is_none();
+        let write_cost = cached.mark_changed(name);
 
         self.notices.extend(is_deleted.then(|| KeyNotice::Deleted(name.clone())));
         self.charge(write_cost)
@@ -465,17 +467,17 @@ impl<'a> Draft<'a> {
 
     /// Removes and returns a key without notifying subscribers.
     pub(super) fn take(&mut self, name: &Bytes) -> Result<Option<Key>, CommandAbort> {
-        let touched = self.touch(name)?;
+        let cached = self.load_key(name)?;
         // Mark the key as changed even if it appears missing. This removes the row of a suspended
         // session, which would otherwise reappear when its subject is resumed.
-        let taken = touched.key.take();
-        touched.bytes = 0;
-        let removal_cost = touched.mark_changed(name);
+        let taken = cached.key.take();
+        cached.bytes = 0;
+        let removal_cost = cached.mark_changed(name);
         self.budget.spend(removal_cost);
 
         // A deleted value takes no memory, so it no longer counts towards the read limit.
-        let in_row = taken.as_ref().filter(|key| key.origin().is_none());
-        self.bytes_read -= in_row.map_or(0, Key::bytes).min(self.bytes_read);
+        let inline_key = taken.as_ref().filter(|key| key.origin().is_none());
+        self.bytes_read -= inline_key.map_or(0, Key::bytes).min(self.bytes_read);
         Ok(taken)
     }
 
@@ -487,12 +489,12 @@ impl<'a> Draft<'a> {
             return Err(RedisError::new(message).into());
         }
 
-        let touched = self.touch(name)?;
+        let cached = self.load_key(name)?;
         // Allow the following commands to overwrite a suspended session, so that an import can
         // update its earlier copy. A change that was made before the adoption is still refused.
-        touched.is_protected &= touched.is_changed;
-        if touched.key.is_some() && touched.owner.is_none() {
-            let write_cost = touched.mark_changed(name);
+        cached.is_protected &= cached.is_changed;
+        if cached.key.is_some() && cached.owner.is_none() {
+            let write_cost = cached.mark_changed(name);
             self.charge(write_cost)?;
         }
 
@@ -514,11 +516,11 @@ impl<'a> Draft<'a> {
     /// [`suspended`] module then decides whether the deletion is refused.
     pub(super) fn delete_hidden(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         let level = self.level;
-        let touched = self.touch(name)?;
-        let is_suspended = matches!(touched.owner, Some((_, KeyState::Suspended)));
-        let may_reappear = touched.has_expired && level >= Level::OF_DOUBTED_JUMPS
+        let cached = self.load_key(name)?;
+        let is_suspended = matches!(cached.owner, Some((_, KeyState::Suspended)));
+        let may_reappear = cached.has_expired && level >= Level::OF_DOUBTED_JUMPS
             || is_suspended && level >= Level::OF_HIDDEN_KEY_DELETION;
-        if may_reappear && touched.key.is_none() {
+        if may_reappear && cached.key.is_none() {
             self.delete(name)?;
         }
         Ok(())
@@ -543,24 +545,24 @@ impl<'a> Draft<'a> {
         change: EndChange,
     ) -> Result<bool, CommandAbort> {
         self.delete_hidden_if_expiring(name, change)?;
-        let Some(old) = self.get(name)?.map(|key| key.end) else { return Ok(false) };
-        let end = self.resolve_expiry(change, old);
-        if end == old {
+        let Some(old_expiry) = self.get(name)?.map(|key| key.end) else { return Ok(false) };
+        let end = self.resolve_expiry(change, old_expiry);
+        if end == old_expiry {
             return Ok(true);
         }
 
-        let touched = self.touched.get_mut(name).expect("the key was loaded above");
-        match touched.key.as_mut().filter(|_| end.is_none_or(|end| end.at > self.now)) {
+        let cached = self.cached_keys.get_mut(name).expect("the key was loaded above");
+        match cached.key.as_mut().filter(|_| end.is_none_or(|end| end.at > self.now)) {
             Some(key) => key.end = end,
             None => {
                 // The new expiry has already passed, which deletes the key.
-                touched.key = None;
-                touched.bytes = 0;
+                cached.key = None;
+                cached.bytes = 0;
                 self.notices.push(KeyNotice::Deleted(name.clone()));
             }
         }
 
-        self.budget.spend(touched.mark_changed(name));
+        self.budget.spend(cached.mark_changed(name));
         Ok(true)
     }
 
@@ -579,27 +581,26 @@ impl<'a> Draft<'a> {
     /// Deletes all keys of the database, or of all databases.
     pub(super) fn flush(&mut self, all: bool) {
         self.flushed = Some(all || self.flushed == Some(true));
-        self.budget.spend(Work::visited(self.touched.len()));
-        for touched in self.touched.values_mut() {
-            touched.is_protected = false;
-            touched.key = None;
-            touched.bytes = 0;
+        self.budget.spend(Work::visited(self.cached_keys.len()));
+        for cached in self.cached_keys.values_mut() {
+            cached.is_protected = false;
+            cached.key = None;
+            cached.bytes = 0;
         }
     }
 
     /// Returns the pending flush (`Some(true)` for all databases), and the keys to write after it.
     pub(super) fn into_changes(self) -> (Option<bool>, Vec<(Bytes, Option<Key>)>) {
-        let changed = self.touched.into_iter().filter(|(_, touched)| touched.is_changed);
-        let keys =
-            changed.map(|(name, cached)| (name, cached.key.map(|key| key.packed(self.level))));
+        let changed = self.cached_keys.into_iter().filter(|(_, cached)| cached.is_changed);
+        let keys = changed.map(|(name, cached)| (name, cached.key.map(|key| key.pack(self.level))));
         (self.flushed, keys.collect())
     }
 
     /// Returns the owner that each changed key had before the draft, by key name. Omits keys that
     /// had no owner, didn't exist, or were not read from storage.
     pub(super) fn former_owners(&self) -> BTreeMap<Bytes, KeyOwner> {
-        let changed = self.touched.iter().filter(|(_, touched)| touched.is_changed);
-        let owners = changed.filter_map(|(name, touched)| match &touched.owner {
+        let changed = self.cached_keys.iter().filter(|(_, cached)| cached.is_changed);
+        let owners = changed.filter_map(|(name, cached)| match &cached.owner {
             Some((owner, KeyState::Exists)) => Some((name.clone(), owner.clone())),
             _ => None,
         });
@@ -608,28 +609,28 @@ impl<'a> Draft<'a> {
 
     /// Returns the names of the sessions that are stored in pages.
     pub(super) fn paged_sessions(&self) -> BTreeSet<Bytes> {
-        let paged = self.touched.iter().filter(|(_, key)| key.has_pages && key.owner.is_some());
+        let paged = self.cached_keys.iter().filter(|(_, key)| key.has_pages && key.owner.is_some());
         paged.map(|(name, _)| name.clone()).collect()
     }
 
     /// Assigns the given owners to changed keys. Used at levels that predate owner rules.
     pub(super) fn assign_owners(&mut self, owners: &[(Bytes, SubjectId)]) {
         for (name, subject) in owners {
-            let Some(touched) = self.touched.get_mut(name) else { continue };
-            let Some(key) = touched.key.as_mut().filter(|_| touched.is_changed) else { continue };
+            let Some(cached) = self.cached_keys.get_mut(name) else { continue };
+            let Some(key) = cached.key.as_mut().filter(|_| cached.is_changed) else { continue };
 
             // Keep the owner's old position if the same user's key still exists or was only just
             // revoked. A late save of a revoked session then stays revoked.
-            let since = touched.owner.as_ref().filter(|(owner, state)| {
-                let is_same = match state {
+            let continued_owner = cached.owner.as_ref().filter(|(owner, state)| {
+                let is_same_session = match state {
                     KeyState::Exists => true,
                     KeyState::Revoked(at) => self.now.since(*at) < limits::KEY_ENDED_REUSED,
                     KeyState::Expired | KeyState::Suspended => false,
                 };
-                is_same && owner.subject == *subject
+                is_same_session && owner.subject == *subject
             });
 
-            let since = since.map_or(self.position, |(owner, _)| owner.since);
+            let since = continued_owner.map_or(self.position, |(owner, _)| owner.since);
             key.owner = Some(KeyOwner::new(subject.clone(), since));
         }
     }

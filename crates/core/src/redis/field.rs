@@ -87,24 +87,25 @@ impl Runnable for FieldCommand {
             Self::Time { name, fields, is_left, in_seconds } => {
                 let since = if *is_left { keys.now } else { UnixMs(0) };
                 let unit = if *in_seconds { 1_000 } else { 1 };
-                let time = |end: UnixMs| RedisAnswer::Int(end.since(since).0.div_ceil(unit) as i64);
+                let expiry_reply =
+                    |end: UnixMs| RedisAnswer::Int(end.since(since).0.div_ceil(unit) as i64);
 
                 let hash = keys.members(name, Hash)?;
                 reply_for_each(fields, |field| {
                     Ok(hash.get(field)?.map_or(NO_FIELD_REPLY, |member| {
-                        field_expiry(member).map_or(NO_EXPIRY_REPLY, time)
+                        field_expiry(member).map_or(NO_EXPIRY_REPLY, expiry_reply)
                     }))
                 })
             }
             Self::SetEnd { name, fields, end, when } => {
                 let change = FieldChange::new(keys, EndChange::Set(*end));
-                let (new, done) = match change {
+                let (new_expiry, success_reply) = match change {
                     FieldChange::ExpireAt(end, _) => (end.at, true.into()),
                     _ => (keys.now, DELETED_REPLY),
                 };
                 change.apply(keys, (name, fields), &NO_FIELD_REPLY, |field| {
-                    let should_set = should_replace_expiry(*when, field_expiry(field), new);
-                    (should_set, if should_set { done.clone() } else { false.into() })
+                    let should_set = should_replace_expiry(*when, field_expiry(field), new_expiry);
+                    (should_set, if should_set { success_reply.clone() } else { false.into() })
                 })
             }
             Self::Persist { name, fields } => {

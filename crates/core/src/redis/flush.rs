@@ -68,14 +68,14 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     let mut from = flush.swept.as_deref().map_or(first, keys::successor);
 
     // Each key counts as two rows: its own row and its entry in the expiry index.
-    let rows_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
+    let keys_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
     let mut rows = 0;
-    let mut remaining = rows_max;
+    let mut remaining = keys_max;
     let has_more = loop {
         // Values may be large, so read them in small batches and check the budget after each batch.
-        let page = remaining.min(SWEEP_BATCH_ROWS);
-        let found = ctx.tables.scan(&from, &to, page)?;
-        for (key, bytes) in &found {
+        let batch_size = remaining.min(SWEEP_BATCH_ROWS);
+        let batch = ctx.tables.scan(&from, &to, batch_size)?;
+        for (key, bytes) in &batch {
             if KeyHead::decode(ctx.tables, bytes)?.changed < flush.position {
                 remove(ctx, key, bytes)?;
                 rows += 2;
@@ -83,10 +83,12 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
         }
 
         // A short batch means that the end of the database was reached.
-        let Some((last, _)) = found.last().filter(|_| found.len() == page) else { break false };
-        from = keys::successor(last);
-        flush.swept = Some(last.clone());
-        remaining -= page;
+        let Some((last_key, _)) = batch.last().filter(|_| batch.len() == batch_size) else {
+            break false;
+        };
+        from = keys::successor(last_key);
+        flush.swept = Some(last_key.clone());
+        remaining -= batch_size;
         if remaining == 0 || ctx.tables.is_spent() {
             break true;
         }

@@ -18,8 +18,12 @@ impl Runnable for HashCommand {
                 let hash = keys.members(name, Hash)?;
                 reply_for_each(fields, |field| Ok(RedisAnswer::text(hash.value(field)?)))?
             }
-            Self::GetAll { name } => RedisAnswer::Map(pairs(keys.members(name, Hash)?.all()?)),
-            Self::Fields { name } => RedisAnswer::List(names(keys.members(name, Hash)?.all()?)),
+            Self::GetAll { name } => {
+                RedisAnswer::Map(pair_replies(keys.members(name, Hash)?.all()?))
+            }
+            Self::Fields { name } => {
+                RedisAnswer::List(name_replies(keys.members(name, Hash)?.all()?))
+            }
             Self::Values { name } => RedisAnswer::texts(
                 keys.members(name, Hash)?.all()?.iter().map(|field| &field.value),
             ),
@@ -33,29 +37,32 @@ impl Runnable for HashCommand {
             }
             Self::ScanFrom(MemberScan { name, pattern, cursor, with_values }) => {
                 let hash = keys.members(name, Hash)?;
-                let (found, next) = hash.scan(*cursor, pattern.as_ref())?;
+                let (fields, next_cursor) = hash.scan(*cursor, pattern.as_ref())?;
                 if *with_values {
-                    scan_reply(next, pairs(found).into_iter().flat_map(<[_; 2]>::from).collect())
+                    scan_reply(
+                        next_cursor,
+                        pair_replies(fields).into_iter().flat_map(<[_; 2]>::from).collect(),
+                    )
                 } else {
-                    scan_reply(next, names(found))
+                    scan_reply(next_cursor, name_replies(fields))
                 }
             }
             Self::Random { name, count, with_values, seed } => {
                 let hash = keys.members(name, Hash)?;
                 let chosen = hash.choose(*seed, count.unwrap_or(1))?;
                 match count {
-                    None => names(chosen).pop().unwrap_or(RedisAnswer::Nil),
-                    Some(_) if *with_values => RedisAnswer::Pairs(pairs(chosen)),
-                    Some(_) => RedisAnswer::List(names(chosen)),
+                    None => name_replies(chosen).pop().unwrap_or(RedisAnswer::Nil),
+                    Some(_) if *with_values => RedisAnswer::Pairs(pair_replies(chosen)),
+                    Some(_) => RedisAnswer::List(name_replies(chosen)),
                 }
             }
             Self::Set { name, pairs, counts } => {
                 let added = pairs.iter().flat_map(|(field, value)| [field, value]);
-                let new = keys.edit(name, Hash, added, |hash| {
+                let new_field_count = keys.edit(name, Hash, added, |hash| {
                     let fields = pairs.iter().cloned().map(Member::field);
                     fields.map(|field| hash.put(field).map(usize::from)).sum()
                 })?;
-                if *counts { RedisAnswer::count(new) } else { RedisAnswer::Ok }
+                if *counts { RedisAnswer::count(new_field_count) } else { RedisAnswer::Ok }
             }
             Self::SetNew { name, field, value } => {
                 keys.edit(name, Hash, [field, value], |hash| {
@@ -67,10 +74,10 @@ impl Runnable for HashCommand {
                 RedisAnswer::count(keys.edit(name, Hash, [], |hash| hash.remove_all(fields))?)
             }
             Self::Add { name, field, by } => {
-                let old = keys.members(name, Hash)?.value(field)?.cloned();
-                keys.charge(Work::read(old.as_ref().map_or(0, Bytes::len)))?;
+                let old_text = keys.members(name, Hash)?.value(field)?.cloned();
+                keys.charge(Work::read(old_text.as_ref().map_or(0, Bytes::len)))?;
 
-                let old = old.map_or(Some(0), |text| integer(&text));
+                let old = old_text.map_or(Some(0), |text| integer(&text));
                 let old = old.ok_or(RedisError::FieldNotInteger)?;
                 let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
                 set_value(keys, name, field, &new.to_string().into())?;
@@ -99,13 +106,13 @@ fn set_value(
     })
 }
 
-fn pairs(fields: Vec<&Member>) -> Vec<(RedisAnswer, RedisAnswer)> {
+fn pair_replies(fields: Vec<&Member>) -> Vec<(RedisAnswer, RedisAnswer)> {
     let pair =
         |field: &Member| [field.name.clone(), field.value.clone()].map(RedisAnswer::Text).into();
     fields.into_iter().map(pair).collect()
 }
 
-pub(super) fn names(members: Vec<&Member>) -> Vec<RedisAnswer> {
+pub(super) fn name_replies(members: Vec<&Member>) -> Vec<RedisAnswer> {
     members.into_iter().map(|member| RedisAnswer::Text(member.name.clone())).collect()
 }
 
@@ -118,6 +125,9 @@ pub(super) fn reply_for_each(
 }
 
 /// Builds the reply to a scan: the next cursor and the batch of results.
-pub(super) fn scan_reply(next: u64, found: Vec<RedisAnswer>) -> RedisAnswer {
-    RedisAnswer::List(vec![RedisAnswer::Text(next.to_string().into()), RedisAnswer::List(found)])
+pub(super) fn scan_reply(next_cursor: u64, results: Vec<RedisAnswer>) -> RedisAnswer {
+    RedisAnswer::List(vec![
+        RedisAnswer::Text(next_cursor.to_string().into()),
+        RedisAnswer::List(results),
+    ])
 }

@@ -65,12 +65,12 @@ impl Key {
     }
 
     /// Prepares the key for writing: moves its `collection` inline unless it belongs in pages.
-    pub(super) fn packed(mut self, level: Level) -> Self {
-        if let Some(small) = self
+    pub(super) fn pack(mut self, level: Level) -> Self {
+        if let Some(inline_collection) = self
             .collection
-            .take_if(|pages| pages.fits_inline() || level < Level::OF_PAGED_COLLECTIONS)
+            .take_if(|collection| collection.fits_inline() || level < Level::OF_PAGED_COLLECTIONS)
         {
-            self.value = small.into_value();
+            self.value = inline_collection.into_value();
         }
         self
     }

@@ -20,13 +20,18 @@ pub(super) fn resolve_range(from: i64, to: i64, len: usize) -> Range<usize> {
 }
 
 /// Resolves a Redis index, which counts from the end if negative. Returns `None` if out of range.
-fn index(index: i64, len: usize) -> Option<usize> {
-    let offset = if index < 0 { index.saturating_add(len as i64) } else { index };
+fn resolve_index(resolve_index: i64, len: usize) -> Option<usize> {
+    let offset =
+        if resolve_index < 0 { resolve_index.saturating_add(len as i64) } else { resolve_index };
     usize::try_from(offset).ok().filter(|offset| *offset < len)
 }
 
 /// Pops up to `count` elements from one end, and returns them in pop order.
-fn take(list: &mut Members<'_>, count: usize, front: bool) -> Result<Vec<Bytes>, CommandAbort> {
+fn pop_elements(
+    list: &mut Members<'_>,
+    count: usize,
+    front: bool,
+) -> Result<Vec<Bytes>, CommandAbort> {
     let len = list.len()?;
     if front {
         return list.drain(0..count.min(len));
@@ -38,14 +43,14 @@ fn push(list: &mut Members<'_>, value: &Bytes, front: bool) -> Result<(), Comman
     list.insert(if front { 0 } else { list.len()? }, value)
 }
 
-fn element(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, CommandAbort> {
-    let found = list.range(index(at, list.len()?).map_or(0..0, |at| at..at + 1))?;
+fn element_at(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, CommandAbort> {
+    let found = list.range(resolve_index(at, list.len()?).map_or(0..0, |at| at..at + 1))?;
     Ok(found.first().map(|element| element.value.clone()))
 }
 
 /// Returns the indexes of the elements that equal `value`. Stops after `max` matches, or after
 /// comparing `compared_max` elements. For both limits, 0 means unlimited.
-fn find(
+fn find_indexes(
     list: &Members<'_>,
     value: &Bytes,
     reverse: bool,
@@ -66,7 +71,7 @@ impl Runnable for ListCommand {
         Ok(match self {
             Self::Count { name } => RedisAnswer::count(keys.members(name, List)?.len()?),
             Self::Get { name, index } => {
-                RedisAnswer::text(element(&keys.members(name, List)?, *index)?.as_ref())
+                RedisAnswer::text(element_at(&keys.members(name, List)?, *index)?.as_ref())
             }
             Self::Range { name, from, to } => {
                 let list = keys.members(name, List)?;
@@ -78,7 +83,8 @@ impl Runnable for ListCommand {
                 let skip = rank.unsigned_abs().saturating_sub(1);
                 let wanted = count.unwrap_or(1);
                 let max = if wanted == 0 { 0 } else { skip.saturating_add(wanted) };
-                let found = find(&keys.members(name, List)?, value, *rank < 0, (max, *looks_max))?;
+                let found =
+                    find_indexes(&keys.members(name, List)?, value, *rank < 0, (max, *looks_max))?;
 
                 let mut found = found.into_iter().skip(skip as usize).map(RedisAnswer::count);
                 match count {
@@ -100,14 +106,16 @@ impl Runnable for ListCommand {
                 }
 
                 let pop_count = count.unwrap_or(1) as usize;
-                let taken = keys.edit(name, List, [], |list| take(list, pop_count, *front))?;
+                let popped =
+                    keys.edit(name, List, [], |list| pop_elements(list, pop_count, *front))?;
                 match count {
-                    Some(_) => RedisAnswer::texts(&taken),
-                    None => RedisAnswer::text(taken.first()),
+                    Some(_) => RedisAnswer::texts(&popped),
+                    None => RedisAnswer::text(popped.first()),
                 }
             }
             Self::Move { from, to, from_front, to_front } => {
-                let moved = element(&keys.members(from, List)?, if *from_front { 0 } else { -1 })?;
+                let moved =
+                    element_at(&keys.members(from, List)?, if *from_front { 0 } else { -1 })?;
                 let Some(moved) = moved else { return Ok(RedisAnswer::Nil) };
 
                 if from != to {
@@ -115,21 +123,21 @@ impl Runnable for ListCommand {
                     keys.edit(to, List, [&moved], |list| push(list, &moved, *to_front))?;
                 }
                 keys.edit(from, List, [], |list| {
-                    take(list, 1, *from_front)?;
+                    pop_elements(list, 1, *from_front)?;
                     if from == to { push(list, &moved, *to_front) } else { Ok(()) }
                 })?;
                 RedisAnswer::Text(moved)
             }
             Self::Set { name, index: at, value } => keys.edit(name, List, [value], |list| {
                 let len @ 1.. = list.len()? else { return Err(RedisError::NoSuchKey.into()) };
-                let at = index(*at, len).ok_or(RedisError::NoSuchIndex)?;
+                let at = resolve_index(*at, len).ok_or(RedisError::NoSuchIndex)?;
                 list.drain(at..at + 1)?;
                 list.insert(at, value).map(|()| RedisAnswer::Ok)
             })?,
             Self::Insert { name, before, pivot, value } => {
                 keys.edit(name, List, [value], |list| {
                     // Search from the front for the first occurrence of the pivot.
-                    let Some(at) = find(list, pivot, false, (1, 0))?.pop() else {
+                    let Some(at) = find_indexes(list, pivot, false, (1, 0))?.pop() else {
                         return Ok(RedisAnswer::Int(if list.len()? == 0 { 0 } else { -1 }));
                     };
                     list.insert(if *before { at } else { at + 1 }, value)?;
@@ -137,7 +145,7 @@ impl Runnable for ListCommand {
                 })?
             }
             Self::Remove { name, count, value } => keys.edit(name, List, [], |list| {
-                let mut found = find(list, value, *count < 0, (count.unsigned_abs(), 0))?;
+                let mut found = find_indexes(list, value, *count < 0, (count.unsigned_abs(), 0))?;
 
                 // Remove runs of adjacent matches from the back, so that the indexes stay valid.
                 found.sort_unstable();

@@ -14,7 +14,7 @@ mod report;
 
 pub(super) use assign::{OwnedChanges, OwnerAssignment};
 pub(crate) use ended::EndedKey;
-pub(super) use ended::mark_if_ended;
+pub(super) use ended::write_tombstone_if_ended;
 pub use finding::{KeyRules, OwnerFinding};
 pub use formats::{PathContent, read_path};
 pub use report::{OwnerReport, report};

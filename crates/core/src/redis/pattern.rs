@@ -8,48 +8,53 @@ use crate::budget::{Budget, Work};
 /// Once the budget is exhausted this returns `false`, and the caller must refuse the command.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
-    let mut offset = 0;
+    let mut pattern_offset = 0;
     let mut text_offset = 0;
     // The backtracking point: the offsets in the pattern and text after the last `*`.
-    let mut star = None;
+    let mut last_star = None;
 
     while !budget.is_spent() {
         budget.spend(Work::pattern(1));
-        if pattern.get(offset) == Some(&b'*') {
-            offset += 1;
-            star = Some((offset, text_offset));
+        if pattern.get(pattern_offset) == Some(&b'*') {
+            pattern_offset += 1;
+            last_star = Some((pattern_offset, text_offset));
             continue;
         }
-        if offset == pattern.len() && text_offset == text.len() {
+        if pattern_offset == pattern.len() && text_offset == text.len() {
             return true;
         }
 
-        let len =
-            text.get(text_offset).and_then(|byte| first_matches(&pattern[offset..], *byte, budget));
+        let len = text
+            .get(text_offset)
+            .and_then(|byte| match_first_element(&pattern[pattern_offset..], *byte, budget));
         if let Some(len) = len {
-            offset += len;
+            pattern_offset += len;
             text_offset += 1;
             continue;
         }
 
         // Backtrack: let the last `*` match one more byte.
-        let Some((after, from)) = star.filter(|(_, from)| *from < text.len()) else { return false };
-        offset = after;
-        text_offset = from + 1;
-        star = Some((offset, text_offset));
+        let Some((after_star, star_text_offset)) =
+            last_star.filter(|(_, star_text_offset)| *star_text_offset < text.len())
+        else {
+            return false;
+        };
+        pattern_offset = after_star;
+        text_offset = star_text_offset + 1;
+        last_star = Some((pattern_offset, text_offset));
     }
     false
 }
 
 /// Returns the length of the pattern's first element if it matches `byte`.
-fn first_matches(pattern: &[u8], byte: u8, budget: &Budget) -> Option<usize> {
+fn match_first_element(pattern: &[u8], byte: u8, budget: &Budget) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
         [b'\\', literal, ..] => (*literal == byte).then_some(2),
         [b'[', rest @ ..] => {
-            let (is_in, len) = match_class(rest, byte);
+            let (is_in_class, len) = match_class(rest, byte);
             budget.spend(Work::pattern(len));
-            is_in.then_some(len + 1)
+            is_in_class.then_some(len + 1)
         }
         [literal, ..] => (*literal == byte).then_some(1),
         [] => None,
@@ -130,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_are_cheap_and_budget_bounds_backtracking() {
+    fn budget_stops_only_patterns_with_expensive_backtracking() {
         let long = "a".repeat(250_000);
 
         // These patterns take linear time, so they stay within the budget.

@@ -91,9 +91,9 @@ impl<'a> DatabaseRows<'a> {
 
         // The version of a paged hash also depends on how many of its fields have expired.
         let mut collection = Collection::from_pages(head.kind(), pages, name, head.changed);
-        let ended =
+        let expired_fields =
             collection.open(self, &Budget::new(Work::COMMAND), self.rows.now).expired_count()?;
-        Ok(Some(version(head.changed, ended)))
+        Ok(Some(version(head.changed, expired_fields)))
     }
 
     /// Returns whether all guarded keys are unchanged.
@@ -294,18 +294,18 @@ pub fn page(
     let mut page = KeyPage { keys: Vec::new(), expiring: 0, next: 0 };
     let Some(from) = keys::redis::hash_prefix(tenant, db, cursor) else { return Ok(page) };
 
-    let mut found = tables.scan(&from, &end, rows_max)?;
-    if let Some((last, _)) = found.last().filter(|_| found.len() >= rows_max)
-        && let Some(RedisKey { hash, .. }) = RedisKey::parse(last)
+    let mut scanned_rows = tables.scan(&from, &end, rows_max)?;
+    if let Some((last_key, _)) = scanned_rows.last().filter(|_| scanned_rows.len() >= rows_max)
+        && let Some(RedisKey { hash, .. }) = RedisKey::parse(last_key)
     {
         // Names with the same hash share a page, since the cursor can't point between them.
-        let next = keys::redis::hash_prefix(tenant, db, hash + 1);
-        page.next = if next.is_some() { hash + 1 } else { 0 };
-        let to = next.unwrap_or(end);
-        found.extend(tables.scan(&keys::successor(last), &to, HASH_COLLISIONS_MAX)?);
+        let next_prefix = keys::redis::hash_prefix(tenant, db, hash + 1);
+        page.next = if next_prefix.is_some() { hash + 1 } else { 0 };
+        let to = next_prefix.unwrap_or(end);
+        scanned_rows.extend(tables.scan(&keys::successor(last_key), &to, HASH_COLLISIONS_MAX)?);
     }
 
-    for (key, bytes) in &found {
+    for (key, bytes) in &scanned_rows {
         let Some(RedisKey { name, .. }) = RedisKey::parse(key) else { continue };
         let head = KeyHead::decode(tables, bytes)?;
         let state = rows.head_state(&head)?;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::collection::{Member, Members};
 use super::combine::combine_sets;
 use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
-use super::hash::{names, reply_for_each, scan_reply};
+use super::hash::{name_replies, reply_for_each, scan_reply};
 use super::row::KeyType::Set;
 use super::row::KeyValue;
 use crate::command::{Combination, MemberScan, SetCommand};
@@ -14,7 +14,9 @@ use crate::reply::RedisAnswer;
 impl Runnable for SetCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Members { name } => RedisAnswer::Set(names(keys.members(name, Set)?.all()?)),
+            Self::Members { name } => {
+                RedisAnswer::Set(name_replies(keys.members(name, Set)?.all()?))
+            }
             Self::Has { name, member } => keys.members(name, Set)?.has(member)?.into(),
             Self::HasMany { name, members } => {
                 let set = keys.members(name, Set)?;
@@ -26,11 +28,12 @@ impl Runnable for SetCommand {
             }
             Self::ScanFrom(MemberScan { name, pattern, cursor, .. }) => {
                 let set = keys.members(name, Set)?;
-                let (found, next) = set.scan(*cursor, pattern.as_ref())?;
-                scan_reply(next, names(found))
+                let (members, next_cursor) = set.scan(*cursor, pattern.as_ref())?;
+                scan_reply(next_cursor, name_replies(members))
             }
             Self::Random { name, count, seed } => {
-                let mut chosen = names(keys.members(name, Set)?.choose(*seed, count.unwrap_or(1))?);
+                let mut chosen =
+                    name_replies(keys.members(name, Set)?.choose(*seed, count.unwrap_or(1))?);
                 match count {
                     None => chosen.pop().unwrap_or(RedisAnswer::Nil),
                     Some(_) => RedisAnswer::List(chosen),

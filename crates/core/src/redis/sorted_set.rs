@@ -25,7 +25,10 @@ enum Selection {
     Scattered(ScoredMembers),
 }
 
-fn ranked(sorted: &Members<'_>, ranks: Range<usize>) -> Result<ScoredMembers, CommandAbort> {
+fn members_at_ranks(
+    sorted: &Members<'_>,
+    ranks: Range<usize>,
+) -> Result<ScoredMembers, CommandAbort> {
     Ok(sorted
         .ranked(ranks)?
         .iter()
@@ -72,7 +75,7 @@ fn select(
             // The tree is only sorted by name if all scores are equal. Otherwise filter all
             // members.
             let Some((order, _)) = sorted.order_bounds()?.filter(|(low, high)| low == high) else {
-                let mut all = ranked(sorted, 0..len)?;
+                let mut all = members_at_ranks(sorted, 0..len)?;
                 all.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
                 return Ok(Selection::Scattered(all));
             };
@@ -100,15 +103,17 @@ impl Selection {
     ) -> Result<ScoredMembers, CommandAbort> {
         let [from, to] = [skip, skip.saturating_add(max)].map(|at| self.len().min(at as usize));
         let part = mirrored(from..to, self.len(), reverse);
-        let mut found = match self {
-            Self::Ranks(all) => ranked(sorted, all.start + part.start..all.start + part.end)?,
+        let mut selected = match self {
+            Self::Ranks(ranks) => {
+                members_at_ranks(sorted, ranks.start + part.start..ranks.start + part.end)?
+            }
             Self::Scattered(members) => members[part].to_vec(),
         };
 
         if reverse {
-            found.reverse();
+            selected.reverse();
         }
-        Ok(found)
+        Ok(selected)
     }
 
     fn remove(&self, sorted: &mut Members<'_>) -> Result<usize, CommandAbort> {
@@ -117,7 +122,10 @@ impl Selection {
         if let Self::Ranks(removed) = self
             && 2 * removed.len() > len
         {
-            let retained = [ranked(sorted, 0..removed.start)?, ranked(sorted, removed.end..len)?];
+            let retained = [
+                members_at_ranks(sorted, 0..removed.start)?,
+                members_at_ranks(sorted, removed.end..len)?,
+            ];
             sorted.replace(retained.into_iter().flatten().map(Member::scored).collect());
             return Ok(removed.len());
         }
@@ -135,23 +143,23 @@ fn replaces_score(when: ScoreWhen, old: Option<f64>, new: f64) -> bool {
     }
 }
 
-fn pair((member, score): (Bytes, f64)) -> [RedisAnswer; 2] {
+fn pair_reply((member, score): (Bytes, f64)) -> [RedisAnswer; 2] {
     [RedisAnswer::Text(member), RedisAnswer::Float(score)]
 }
 
 fn members_reply(members: ScoredMembers, with_scores: bool) -> RedisAnswer {
     if with_scores {
-        RedisAnswer::Pairs(members.into_iter().map(|member| pair(member).into()).collect())
+        RedisAnswer::Pairs(members.into_iter().map(|member| pair_reply(member).into()).collect())
     } else {
         RedisAnswer::texts(members.iter().map(|(member, _)| member))
     }
 }
 
-fn score(sorted: &Members<'_>, member: &[u8]) -> CommandResult {
+fn score_reply(sorted: &Members<'_>, member: &[u8]) -> CommandResult {
     Ok(sorted.score(member)?.map_or(RedisAnswer::Nil, RedisAnswer::Float))
 }
 
-fn rank(sorted: &Members<'_>, member: &[u8], reverse: bool) -> CommandResult {
+fn rank_reply(sorted: &Members<'_>, member: &[u8], reverse: bool) -> CommandResult {
     let Some(found) = sorted.get(member)? else { return Ok(RedisAnswer::Nil) };
     let rank = sorted.rank(found.number, member)?;
     Ok(RedisAnswer::count(if reverse { sorted.len()? - 1 - rank } else { rank }))
@@ -161,19 +169,19 @@ impl Runnable for SortedCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Count { name } => RedisAnswer::count(keys.members(name, Sorted)?.len()?),
-            Self::Score { name, member } => score(&keys.members(name, Sorted)?, member)?,
+            Self::Score { name, member } => score_reply(&keys.members(name, Sorted)?, member)?,
             Self::Scores { name, members } => {
                 let sorted = keys.members(name, Sorted)?;
-                reply_for_each(members, |member| score(&sorted, member))?
+                reply_for_each(members, |member| score_reply(&sorted, member))?
             }
             Self::Rank { name, member, reverse } => {
-                rank(&keys.members(name, Sorted)?, member, *reverse)?
+                rank_reply(&keys.members(name, Sorted)?, member, *reverse)?
             }
             Self::RankAndScore { name, member, reverse } => {
                 let sorted = keys.members(name, Sorted)?;
-                match rank(&sorted, member, *reverse)? {
+                match rank_reply(&sorted, member, *reverse)? {
                     RedisAnswer::Nil => RedisAnswer::NilList,
-                    rank => RedisAnswer::List(vec![rank, score(&sorted, member)?]),
+                    rank => RedisAnswer::List(vec![rank, score_reply(&sorted, member)?]),
                 }
             }
             Self::CountRange { name, span } => {
@@ -181,9 +189,9 @@ impl Runnable for SortedCommand {
             }
             Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
                 let sorted = keys.members(name, Sorted)?;
-                let part = (*skip, max.unwrap_or(u64::MAX));
+                let limit = (*skip, max.unwrap_or(u64::MAX));
                 members_reply(
-                    select(span, &sorted, *reverse)?.read(&sorted, part, *reverse)?,
+                    select(span, &sorted, *reverse)?.read(&sorted, limit, *reverse)?,
                     *with_scores,
                 )
             }
@@ -192,12 +200,15 @@ impl Runnable for SortedCommand {
             }
             Self::ScanFrom(MemberScan { name, pattern, cursor, .. }) => {
                 let sorted = keys.members(name, Sorted)?;
-                let (mut found, next) = sorted.scan(*cursor, pattern.as_ref())?;
-                found.sort_by_key(|member| member.number);
+                let (mut members, next_cursor) = sorted.scan(*cursor, pattern.as_ref())?;
+                members.sort_by_key(|member| member.number);
                 let texts = |member: &Member| {
                     [member.name.clone(), format_float(decode_score(member.number)).into()]
                 };
-                scan_reply(next, found.into_iter().flat_map(texts).map(RedisAnswer::Text).collect())
+                scan_reply(
+                    next_cursor,
+                    members.into_iter().flat_map(texts).map(RedisAnswer::Text).collect(),
+                )
             }
             Self::Combine(combination) => {
                 let scores = combine_sorted_sets(combination, keys)?;
@@ -248,11 +259,11 @@ impl Runnable for SortedCommand {
             })?,
             Self::Pop { name, count, max } => keys.edit(name, Sorted, [], |sorted| {
                 let all = Selection::Ranks(0..sorted.len()?);
-                let taken = all.read(sorted, (0, count.unwrap_or(1)), *max)?;
-                sorted.remove_all(taken.iter().map(|(member, _)| member))?;
+                let popped = all.read(sorted, (0, count.unwrap_or(1)), *max)?;
+                sorted.remove_all(popped.iter().map(|(member, _)| member))?;
                 Ok(match count {
-                    Some(_) => members_reply(taken, true),
-                    None => RedisAnswer::List(taken.into_iter().flat_map(pair).collect()),
+                    Some(_) => members_reply(popped, true),
+                    None => RedisAnswer::List(popped.into_iter().flat_map(pair_reply).collect()),
                 })
             })?,
         })

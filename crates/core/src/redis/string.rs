@@ -40,7 +40,7 @@ impl Runnable for TextCommand {
                 }
 
                 // Validate all pairs first, so that a refused command changes nothing.
-                pairs.iter().try_for_each(|(name, value)| keys.check(name, value.len()))?;
+                pairs.iter().try_for_each(|(name, value)| keys.check_sizes(name, value.len()))?;
                 for (name, value) in pairs {
                     keys.put(name, Key::new(value.clone().into(), None))?;
                 }
@@ -75,11 +75,11 @@ impl Runnable for TextCommand {
                 }
 
                 // `SETRANGE` pads the string with zero bytes if it is too short.
-                let at = *at as usize;
+                let offset = *at as usize;
                 let end = end as usize;
                 let mut new = text.to_vec();
                 new.resize(new.len().max(end), 0);
-                new[at..end].copy_from_slice(value);
+                new[offset..end].copy_from_slice(value);
                 write_whole(keys, name, new)?
             }
             Self::Add { name, by } => {
@@ -116,7 +116,7 @@ fn write_whole(keys: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResu
 impl Runnable for SetText {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         // The outer `Option` is `None` for a missing key, and the inner one for no expiry.
-        let old = keys.get(&self.name)?.map(|key| key.end);
+        let old_expiry = keys.get(&self.name)?.map(|key| key.end);
         let old_value = match self.answer {
             SetAnswer::Old => RedisAnswer::text(keys.text(&self.name)?),
             _ => RedisAnswer::Nil,
@@ -124,11 +124,11 @@ impl Runnable for SetText {
 
         let should_set = match self.when {
             SetWhen::Always => true,
-            SetWhen::Absent => old.is_none(),
-            SetWhen::Present => old.is_some(),
+            SetWhen::Absent => old_expiry.is_none(),
+            SetWhen::Present => old_expiry.is_some(),
         };
         if should_set {
-            let end = keys.resolve_expiry(self.end, old.flatten());
+            let end = keys.resolve_expiry(self.end, old_expiry.flatten());
             keys.put(&self.name, Key::new(self.value.clone().into(), end))?;
         }
 

@@ -13,7 +13,7 @@ use super::draft::CommandAbort;
 use super::flush;
 use super::head::KeyHead;
 use super::key::Key;
-use super::owner::{KeyRules, mark_if_ended};
+use super::owner::{KeyRules, write_tombstone_if_ended};
 use super::read::DatabaseRows;
 use super::row::{KeyEnd, KeyOwner, KeyState, StoredKey};
 use crate::budget::{Budget, Work};
@@ -58,8 +58,9 @@ pub(super) fn write_changes(
 
     for (index, (name, key)) in changes.into_iter().enumerate() {
         let row_key = keys::redis::key(tenant, db, &name);
-        let old = ctx.tables.get(&row_key)?;
-        let mut old_head = old.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
+        let old_row = ctx.tables.get(&row_key)?;
+        let mut old_head =
+            old_row.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
 
         // Clean up after the stored key, and decide which tombstone its session leaves.
         let mut switches_user = false;
@@ -92,13 +93,14 @@ pub(super) fn write_changes(
 
         // A change without a key is a deletion.
         let Some(Key { value, collection, end, owner }) = key else {
-            old.zip(old_head)
+            old_row
+                .zip(old_head)
                 .map_or(Ok(()), |(old, old_head)| remove_row(ctx, &row_key, &old, &old_head))?;
             continue;
         };
 
         if let Some(old_head) = old_head.as_ref().filter(|old_head| old_head.owner != owner) {
-            mark_if_ended(ctx, &row_key, old_head, switches_user)?;
+            write_tombstone_if_ended(ctx, &row_key, old_head, switches_user)?;
         }
         let (due, old_owner) =
             old_head.map(|old_head| (old_head.due, old_head.owner)).unwrap_or_default();
@@ -110,7 +112,7 @@ pub(super) fn write_changes(
         let long_name = (name.len() > limits::KEY_SHORT_NAME_BYTES).then_some(name);
         let mut row = StoredKey { value, end, changed: ctx.position, owner, due, pages, long_name };
         schedule(ctx, &row_key, &mut row)?;
-        ctx.put(row_key, old.as_ref(), encode(&row));
+        ctx.put(row_key, old_row.as_ref(), encode(&row));
     }
     Ok(())
 }
@@ -154,8 +156,8 @@ fn change_owner(
 
 /// Returns when the sweep must next visit a key, or `None` if never.
 fn next_visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
-    let next = row.owner.as_ref().map(|_| now.plus(OWNED_KEY_SWEEP_INTERVAL));
-    [row.ends_at(), row.first_field_expiry(), next].into_iter().flatten().min()
+    let revocation_check_at = row.owner.as_ref().map(|_| now.plus(OWNED_KEY_SWEEP_INTERVAL));
+    [row.ends_at(), row.first_field_expiry(), revocation_check_at].into_iter().flatten().min()
 }
 
 /// Reschedules the sweep's visit to a key if the current one would be too late.
@@ -184,11 +186,11 @@ pub(super) fn remove(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRe
 /// collection is larger than a session may be. In that case the sweep removes them later.
 pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
     let mut head = KeyHead::decode(ctx.tables, bytes)?;
-    let mut next = 0;
+    let mut next_page = 0;
     if let Some(small_pages) =
         head.pages.take_if(|pages| pages.bytes <= limits::KEY_VALUE_BYTES_MAX as u64)
     {
-        while pages::drop_batch(ctx, &parse_key(key).tenant, small_pages.id, &mut next)? > 0 {}
+        while pages::drop_batch(ctx, &parse_key(key).tenant, small_pages.id, &mut next_page)? > 0 {}
     }
 
     notify_removal(ctx, key, &head)?;
@@ -197,7 +199,7 @@ pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 }
 
 fn remove_row(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes, head: &KeyHead) -> RowsResult<()> {
-    mark_if_ended(ctx, key, head, false)?;
+    write_tombstone_if_ended(ctx, key, head, false)?;
     if let Some(due) = head.due {
         ctx.remove(&keys::expiry(due, key))?;
     }
@@ -227,7 +229,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         }
         KeyState::Expired | KeyState::Revoked(_) => {
             let head = KeyHead::decode(ctx.tables, bytes)?;
-            mark_if_ended(ctx, key, &head, false)?;
+            write_tombstone_if_ended(ctx, key, &head, false)?;
             notify_removal(ctx, key, &head)?;
             drop_pages(ctx, key, &head)?;
             return Ok(VisitResult::Remove);
@@ -309,8 +311,9 @@ fn edit_fields<A: Default>(
     let rows = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?;
     let budget = Budget::new(Work::UNLIMITED);
     let mut members = hash.open(&rows, &budget, now);
-    let edited = edit(&mut members, &budget).and_then(|result| Ok((result, members.finish()?)));
-    let (result, is_changed) = edited.map_err(|abort| match abort {
+    let edit_result =
+        edit(&mut members, &budget).and_then(|result| Ok((result, members.finish()?)));
+    let (result, is_changed) = edit_result.map_err(|abort| match abort {
         CommandAbort::Failed(error) => error,
         CommandAbort::Refused(error) => TablesError(Box::new(error)),
     })?;

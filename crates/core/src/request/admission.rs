@@ -29,8 +29,11 @@ pub(crate) fn tenant(command: &Command) -> Result<&TenantId, Refusal> {
 }
 
 /// Refuses an authentication position that is in the future.
-pub(crate) fn check_authenticated_at(read: Option<Position>, now: Position) -> Result<(), Refusal> {
-    if read.is_some_and(|read| read > now) {
+pub(crate) fn check_authenticated_at(
+    authenticated_at: Option<Position>,
+    current_position: Position,
+) -> Result<(), Refusal> {
+    if authenticated_at.is_some_and(|read| read > current_position) {
         let problem = "beyond the present: give the position that was read at authentication";
         return Err(Refusal::invalid("authenticated_at", problem));
     }
@@ -40,10 +43,10 @@ pub(crate) fn check_authenticated_at(read: Option<Position>, now: Position) -> R
 /// Refuses a lifetime above the tenant's limit, which may be lower than the global limit. The
 /// refusal's text is stored in the replicated state, so it must be identical on all nodes.
 pub(crate) fn check_lifetime(
-    span: Option<DurationMs>,
+    lifetime: Option<DurationMs>,
     tenant: &TenantSettings,
 ) -> Result<(), Refusal> {
-    if span.is_some_and(|span| span > tenant.family_lifetime_max) {
+    if lifetime.is_some_and(|span| span > tenant.family_lifetime_max) {
         let problem = "give 1 ms up to the tenant's family_lifetime_max";
         return Err(Refusal::invalid("lifetime", problem));
     }

@@ -102,8 +102,12 @@ impl RevocationFacts for TenantRows<'_> {
 
     fn cutoff_masks(&self) -> u16 {
         // A restore counts as a tenant-wide cutoff, which has mask 0 and therefore the lowest bit.
-        let restored = self.tenant.restored.as_ref().is_some_and(|restored| !restored.kept);
-        self.tenant.cutoff_masks | u16::from(restored)
+        let has_revoking_restore = self
+            .tenant
+            .restored
+            .as_ref()
+            .is_some_and(|has_revoking_restore| !has_revoking_restore.kept);
+        self.tenant.cutoff_masks | u16::from(has_revoking_restore)
     }
 
     fn cutoff(
@@ -114,12 +118,12 @@ impl RevocationFacts for TenantRows<'_> {
     ) -> RowsResult<Option<Mark>> {
         let key = keys::cutoff(self.id(), mask, names);
         let cause = RevocationCause::Cutoff;
-        let cut = revocation::cutoff_mark(*self, &key, cause, claims)?;
+        let cutoff = revocation::cutoff_mark(*self, &key, cause, claims)?;
 
         // A restore counts as a tenant-wide cutoff (mask 0). The newer of the two revokes more.
         let restored = self.tenant.restored.as_ref().filter(|restore| mask == 0 && !restore.kept);
         let restored = restored.map(|restored| Mark::from(&restored.to_revocation()));
-        Ok(cut.into_iter().chain(restored).max_by_key(|mark| mark.position))
+        Ok(cutoff.into_iter().chain(restored).max_by_key(|mark| mark.position))
     }
 
     fn reauthentication(&self, subject: &str) -> RowsResult<Option<Mark>> {

@@ -74,8 +74,8 @@ pub(super) fn prepare_listing(
 
     // If the list is truncated, name the subject to stand for the remaining sessions. That is only
     // correct if the cutoff revokes all sessions of the subject.
-    let ends_all = !has_exceptions && matching.device.is_none();
-    let subject = matching.subject.clone().filter(|_| more && ends_all);
+    let revokes_all_sessions = !has_exceptions && matching.device.is_none();
+    let subject = matching.subject.clone().filter(|_| more && revokes_all_sessions);
     let mut ended =
         Ended { sessions, more, subject, but_for_some: has_exceptions, ..Ended::default() };
 
@@ -109,17 +109,17 @@ pub(super) fn finish_listing(
 
     // Keep only the candidates that are no longer active. `retain` can't fail, so a storage error
     // is saved and returned afterwards.
-    let mut failed = Ok(());
+    let mut read_result = Ok(());
     let mut has_ended = |is_live: RowsResult<bool>| match is_live {
         Ok(is_live) => !is_live,
         Err(error) => {
-            failed = Err(error);
+            read_result = Err(error);
             false
         }
     };
     ended.sessions.retain(|session| has_ended(session::is_live(rows, session)));
     ended.families.retain(|family| has_ended(family::is_open(rows, *family)));
-    failed?;
+    read_result?;
 
     if ended.more || !ended.sessions.is_empty() || !ended.families.is_empty() {
         ctx.changes.push((id.clone(), Change::Ended(Box::new(ended))));

@@ -77,21 +77,21 @@ fn for_each_ancestor(
     row: &FamilyRow,
     mut visit: impl FnMut(FamilyId, &FamilyRow) -> RowsResult<()>,
 ) -> RowsResult<()> {
-    let mut next = row.links.parent;
-    let mut bound_at = row.created;
+    let mut next_parent = row.links.parent;
+    let mut child_created = row.created;
     for _ in 0..crate::limits::PARENTS_MAX {
-        let Some(parent) = next else { break };
+        let Some(parent) = next_parent else { break };
         let Some(bytes) = tables.get(&keys::family(id, parent))? else { break };
         let ancestor = FamilyRow::decode(&bytes)?;
 
         // A family created after its child is a different family that reuses the id.
-        if ancestor.created > bound_at {
+        if ancestor.created > child_created {
             break;
         }
 
         visit(parent, &ancestor)?;
-        next = ancestor.links.parent;
-        bound_at = ancestor.created;
+        next_parent = ancestor.links.parent;
+        child_created = ancestor.created;
     }
     Ok(())
 }
@@ -167,14 +167,14 @@ pub(super) fn has_suspended_ancestor(
     id: &TenantId,
     row: &FamilyRow,
 ) -> RowsResult<bool> {
-    let mut found = false;
+    let mut is_suspended = false;
     for_each_ancestor(tables, id, row, |_, ancestor| {
         let subject = Suspendable::Subject(ancestor.subject.clone());
         let client = Suspendable::Client(ancestor.client.clone());
-        found |= ancestor.suspended.is_some()
+        is_suspended |= ancestor.suspended.is_some()
             || (ancestor.subject != row.subject && suspension::has_row(tables, id, &subject)?)
             || (ancestor.client != row.client && suspension::has_row(tables, id, &client)?);
         Ok(())
     })?;
-    Ok(found)
+    Ok(is_suspended)
 }

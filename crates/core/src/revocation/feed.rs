@@ -66,17 +66,17 @@ pub(crate) fn record(ctx: &mut Context<'_>) -> Result<(), TablesError> {
 /// Writes the current command's changes to the feed, without searching for logins that they revoke
 /// indirectly.
 pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
-    let mut changed = std::mem::take(&mut ctx.changes);
+    let mut pending_changes = std::mem::take(&mut ctx.changes);
     if Fault::MissedNotice.is_planted() && ctx.now.0.is_multiple_of(8) {
-        changed.clear();
+        pending_changes.clear();
     }
 
     // Group the changes by tenant, and write one row for each tenant.
-    while let Some((id, _)) = changed.first() {
+    while let Some((id, _)) = pending_changes.first() {
         let id = id.clone();
         let (tenant_changes, rest): (Vec<_>, Vec<_>) =
-            changed.into_iter().partition(|(change_tenant, _)| *change_tenant == id);
-        changed = rest;
+            pending_changes.into_iter().partition(|(change_tenant, _)| *change_tenant == id);
+        pending_changes = rest;
 
         let Some(tenant) = ctx.tenant(&id)? else { continue };
         let until = tenant.tokens_expired_at(ctx.now);
@@ -219,28 +219,29 @@ impl Snapshot {
         tenant: &TenantId,
         rows_max: usize,
     ) -> Result<(Vec<FeedEntry>, bool), TablesError> {
-        let (start, clock) =
+        let (start_position, start_time) =
             *self.start.get_or_insert((meta.position, clock::certain_time(tables, meta.clock)?));
 
         if !self.suspensions_done {
-            let (found, next) = suspensions(tables, tenant, self.cursor.as_deref(), rows_max)?;
-            self.suspensions_done = next.is_none();
-            self.cursor = next;
-            return Ok((found, false));
+            let (part, next_cursor) =
+                suspensions(tables, tenant, self.cursor.as_deref(), rows_max)?;
+            self.suspensions_done = next_cursor.is_none();
+            self.cursor = next_cursor;
+            return Ok((part, false));
         }
 
-        let mut found = entries(tables, tenant, self.after, rows_max)?;
-        let is_last = found.len() < rows_max;
-        self.after = found.last().map_or(self.after, |entry| entry.position);
+        let mut part = entries(tables, tenant, self.after, rows_max)?;
+        let is_last = part.len() < rows_max;
+        self.after = part.last().map_or(self.after, |entry| entry.position);
 
         // Skip expired entries, except resumptions. If the token lifetime was shortened, a
         // resumption's entry may expire before the entry of the suspension that it lifts.
         let is_resumption = |change: &Change| matches!(change, Change::Resumed { .. });
-        found.retain(|entry| {
-            let is_relevant = entry.position > start || clock < entry.until;
+        part.retain(|entry| {
+            let is_relevant = entry.position > start_position || start_time < entry.until;
             entry.is_of_revocations() && (is_relevant || entry.changes.iter().any(is_resumption))
         });
-        Ok((found, is_last))
+        Ok((part, is_last))
     }
 }
 
@@ -258,7 +259,8 @@ pub fn suspensions(
     let (first, to) = keys::tenant_range(kind::SUSPENSION, tenant);
     let from = after.map_or(first, keys::successor);
     let rows = tables.scan(&from, &to, rows_max)?;
-    let next = (rows.len() == rows_max).then(|| rows.last().map(|(key, _)| key.to_vec())).flatten();
+    let next_cursor =
+        (rows.len() == rows_max).then(|| rows.last().map(|(key, _)| key.to_vec())).flatten();
 
     let mut found = Vec::new();
     for (key, row) in rows {
@@ -274,5 +276,5 @@ pub fn suspensions(
         let until = UnixMs(u64::MAX);
         found.push(FeedEntry { position: by.position, at: by.at, until, changes });
     }
-    Ok((found, next))
+    Ok((found, next_cursor))
 }

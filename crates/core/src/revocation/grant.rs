@@ -66,24 +66,24 @@ fn revoke_with_cause(
     let index = keys::family_index(&tenant.id, keys::index::GRANT, &[grant.as_str()]);
     let as_of = outliving::revocable_rows(ctx, tenant)?.now;
 
-    for found in index::scan(ctx.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
+    for entry in index::scan(ctx.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
         if ctx.tables.is_spent() {
-            ctx.event(&tenant.id, Some(found.family), EventKind::FamilyRevoked { cause });
+            ctx.event(&tenant.id, Some(entry.family), EventKind::FamilyRevoked { cause });
             continue;
         }
 
         // Skip an outdated index entry, whose family is gone or whose id has been reused.
         let rows = tenant.rows(ctx.tables, as_of);
-        let loaded = family::load(rows, found.family)?;
-        let Some(mut loaded) = loaded.filter(|loaded| loaded.row.created == found.created) else {
+        let loaded = family::load(rows, entry.family)?;
+        let Some(mut loaded) = loaded.filter(|loaded| loaded.row.created == entry.created) else {
             continue;
         };
 
-        let by = ctx.revocation(cause, reason.cloned());
-        if family::revoke::needs_revocation(rows, ctx.level, found.family, &loaded)? {
-            family::revoke::mark_revoked(ctx, &tenant.id, found.family, &mut loaded, by);
+        let revocation = ctx.revocation(cause, reason.cloned());
+        if family::revoke::needs_revocation(rows, ctx.level, entry.family, &loaded)? {
+            family::revoke::mark_revoked(ctx, &tenant.id, entry.family, &mut loaded, revocation);
         } else if loaded.liveness(as_of, as_of) != Liveness::Gone {
-            family::revoke::notify_views(ctx, &tenant.id, found.family, loaded, by)?;
+            family::revoke::notify_views(ctx, &tenant.id, entry.family, loaded, revocation)?;
         }
     }
 

@@ -93,8 +93,8 @@ impl HorizonCursor {
         let ttl = Tenant::load(tables, id)?
             .filter(|tenant| tenant.older_tokens_until <= now)
             .map_or(limits::ACCESS_TTL_MAX, |tenant| tenant.settings.access_ttl_max);
-        let expired = now.minus(ttl).minus(limits::ACCESS_SKEW);
-        Ok(Horizon { issued_at: self.horizon.issued_at.max(expired), ..self.horizon })
+        let oldest_issued_at = now.minus(ttl).minus(limits::ACCESS_SKEW);
+        Ok(Horizon { issued_at: self.horizon.issued_at.max(oldest_issued_at), ..self.horizon })
     }
 
     fn advance_past(&mut self, position: Position, at: UnixMs) {

@@ -44,9 +44,9 @@ pub(crate) fn retained_until(
     mark: Option<&RevokedBy>,
     ended_at: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
-    let has_ended_by_mark = mark.is_some_and(|by| by.at <= ended_at);
+    let was_revoked_directly = mark.is_some_and(|by| by.at <= ended_at);
     if ctx.level < Level::OF_OUTLIVING_TOKENS
-        || has_ended_by_mark
+        || was_revoked_directly
         || !ended_at.passed(limits::RETENTION, ctx.now)
     {
         return Ok(None);
@@ -77,8 +77,9 @@ pub(crate) fn revocable_rows<'a>(
         tenant.settings.access_ttl_max
     };
 
-    let ended_at = earliest.minus(ttl).minus(limits::ACCESS_SKEW).minus(limits::REQUEST_TTL);
-    Ok(tenant.rows(ctx.tables, ended_at.plus(limits::RETENTION).min(ctx.now)))
+    let oldest_relevant_end =
+        earliest.minus(ttl).minus(limits::ACCESS_SKEW).minus(limits::REQUEST_TTL);
+    Ok(tenant.rows(ctx.tables, oldest_relevant_end.plus(limits::RETENTION).min(ctx.now)))
 }
 
 /// Returns whether a family or session id must not be reused yet. That is the case while access
@@ -113,8 +114,13 @@ pub(crate) fn denial(
     ended_at: UnixMs,
 ) -> RowsResult<Option<Denial>> {
     let counts_late_rotations = level::in_force(rows.tables)? >= Level::OF_OUTLIVING_TOKENS;
-    let issued_at = if counts_late_rotations { last_issued_at(ended_at) } else { ended_at };
-    if !clock::is_in_force(rows.tables, rows.now, rows.tenant.tokens_expired_at(issued_at))? {
+    let last_token_issued_at =
+        if counts_late_rotations { last_issued_at(ended_at) } else { ended_at };
+    if !clock::is_in_force(
+        rows.tables,
+        rows.now,
+        rows.tenant.tokens_expired_at(last_token_issued_at),
+    )? {
         return Ok(None);
     }
 
@@ -124,7 +130,7 @@ pub(crate) fn denial(
     };
     let Some(by) = revocation else { return Ok(None) };
 
-    let until = rows.tenant.tokens_expired_at(by.at.min(issued_at));
+    let until = rows.tenant.tokens_expired_at(by.at.min(last_token_issued_at));
     let denial = Denial { position: by.position, at: by.at, until };
     Ok(clock::is_in_force(rows.tables, rows.now, until)?.then_some(denial))
 }

@@ -209,9 +209,9 @@ pub(crate) fn check_code(
         written: code.created,
         ..row.matched_fields()
     };
-    let hit =
+    let revocation =
         find(rows, code.created, &|predicate| predicate.applies(&fields, &row.roots(family)))?;
-    hit.map_or(Ok(()), |by| Err(Refusal::Revoked(by).into()))
+    revocation.map_or(Ok(()), |by| Err(Refusal::Revoked(by).into()))
 }
 
 /// Returns the revocation of a predicate for which `applies` returns `true`. Searches all active
@@ -238,8 +238,8 @@ fn find(
         }
 
         // A page that isn't full is the last one.
-        let Some((last, _)) = page.get(limits::PREDICATES_MAX - 1) else { return Ok(None) };
-        from = keys::successor(last);
+        let Some((last_key, _)) = page.get(limits::PREDICATES_MAX - 1) else { return Ok(None) };
+        from = keys::successor(last_key);
     }
 
     Err(Refusal::too_costly().into())
@@ -273,11 +273,11 @@ pub(super) fn begin(
     };
     ctx.put(keys::predicate(id, ctx.position), None, encode(&predicate));
 
-    let mut changed = TenantRow { predicates: tenant.predicates + 1, ..tenant.row.clone() };
+    let mut tenant_row = TenantRow { predicates: tenant.predicates + 1, ..tenant.row.clone() };
     if ctx.level >= Level::OF_PREDICATES_ON_CODES {
-        changed.last_predicate = Some(ctx.position);
+        tenant_row.last_predicate = Some(ctx.position);
     }
-    tenant::store(ctx, id, &changed)?;
+    tenant::store(ctx, id, &tenant_row)?;
 
     ctx.event(id, None, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
     Ok(())

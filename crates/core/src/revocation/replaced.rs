@@ -86,16 +86,16 @@ pub(super) fn first_to_revoke(
     let mut high = newest.position.0;
     let mut first = newest;
     // Start at the lower bound, because most cutoffs have no exceptions.
-    let mut probe = low;
+    let mut search_from = low;
     while low < high && !tables.is_spent() {
         // Read the first archived cutoff in `search_from..high`.
-        let mut found = read_rows(tables, (key(probe), key(high)), 1, |_| Some(()))?;
+        let mut found = read_rows(tables, (key(search_from), key(high)), 1, |_| Some(()))?;
         match found.pop().map(|((), row): ((), ReplacedCutoff)| row.cutoff) {
             Some(cutoff) if cutoff.spared.spares(roots) => low = cutoff.position.0 + 1,
-            Some(cutoff) => (first, high) = (cutoff, probe),
-            None => high = probe,
+            Some(cutoff) => (first, high) = (cutoff, search_from),
+            None => high = search_from,
         }
-        probe = low.midpoint(high);
+        search_from = low.midpoint(high);
     }
 
     Ok(first)

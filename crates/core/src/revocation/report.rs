@@ -170,7 +170,7 @@ fn family_prefix(id: &TenantId, matching: &Criteria) -> Vec<u8> {
     let [subject, client, device, session] = matching.keys();
     // Prefer the subject's index to the device's, because many users may share a device name.
     let device = device.filter(|_| subject.is_none());
-    family::index::smallest(id, [subject, client, device, session])
+    family::index::most_selective(id, [subject, client, device, session])
         .unwrap_or_else(|| keys::tenant_range(kind::FAMILY, id).0)
 }
 
@@ -185,8 +185,8 @@ pub(super) fn start_for_receivers(
 
     // The index by device is incomplete until its backfill has finished. Scan all sessions then.
     if prefixes.first().is_some_and(|prefix| prefix[0] == kind::DEVICE_SESSION) {
-        let all = keys::tenant_range(kind::SESSION, id).0;
-        let backfill = PendingReport::new(ctx, Purpose::Backfill, all);
+        let all_sessions = keys::tenant_range(kind::SESSION, id).0;
+        let backfill = PendingReport::new(ctx, Purpose::Backfill, all_sessions);
         if ctx.tables.get(&backfill.key(id))?.is_some() {
             prefixes = vec![backfill.prefix];
         }
@@ -289,12 +289,12 @@ pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
     while let Some(page) = tenants.next(ctx.tables)? {
         for id in page.iter().filter_map(|(key, _)| keys::parse_tenant(key)) {
             // Use the indexes to test whether the tenant has logins, because index rows are small.
-            for (logins, index) in
+            for (login_kind, index_kind) in
                 [(kind::FAMILY, kind::FAMILY_INDEX), (kind::SESSION, kind::SESSION_INDEX)]
             {
-                if has_rows(ctx.tables, index, &id)? {
-                    let all = keys::tenant_range(logins, &id).0;
-                    let report = PendingReport::new(ctx, Purpose::Backfill, all);
+                if has_rows(ctx.tables, index_kind, &id)? {
+                    let prefix = keys::tenant_range(login_kind, &id).0;
+                    let report = PendingReport::new(ctx, Purpose::Backfill, prefix);
                     ctx.write(report.key(&id), &report)?;
                 }
             }

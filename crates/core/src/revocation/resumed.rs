@@ -33,9 +33,9 @@ pub(super) fn record_resumption(
     }
 
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
-    let mut row = past_suspensions(ctx.tenant_rows(&tenant), target)?;
-    row.push(Interruption { from: since, to: ctx.now });
-    expiry::write(ctx, key(id, target), &row, forgotten_at(&row))?;
+    let mut history = past_suspensions(ctx.tenant_rows(&tenant), target)?;
+    history.push(Interruption { from: since, to: ctx.now });
+    expiry::write(ctx, key(id, target), &history, forgotten_at(&history))?;
 
     // Record in the tenant's row that this kind of root has suspensions to look up.
     let suspensions = tenant.suspensions | kind_and_name(target).0;
@@ -57,8 +57,8 @@ pub(crate) fn periods(rows: TenantRows<'_>, target: &Suspendable) -> RowsResult<
     let mut periods = past_suspensions(rows, target)?.periods;
     if kind != FAMILY_RESUMED_BIT {
         let (_, key) = suspension::kind_and_key(rows.id(), target);
-        let in_force: Option<Suspended> = read_row(rows.tables, &key)?;
-        periods.extend(in_force.map(|suspended| Interruption { from: suspended.at, to: rows.now }));
+        let ongoing: Option<Suspended> = read_row(rows.tables, &key)?;
+        periods.extend(ongoing.map(|suspended| Interruption { from: suspended.at, to: rows.now }));
     }
     Ok(periods)
 }

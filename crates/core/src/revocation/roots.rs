@@ -137,7 +137,7 @@ fn family_ended_by(
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {
     // An expiry is represented as a revocation without a position.
-    let expired_at = |at| RevokedBy {
+    let expiry_at = |at| RevokedBy {
         cause: RevocationCause::Family,
         position: Position::default(),
         at,
@@ -147,13 +147,13 @@ fn family_ended_by(
     // If the family is gone or its id was reused, treat it as having expired long ago.
     let loaded = family::load(rows, family)?;
     let Some(loaded) = loaded.filter(|loaded| loaded.row.created <= bound_at) else {
-        return Ok(Some(expired_at(UnixMs::default())));
+        return Ok(Some(expiry_at(UnixMs::default())));
     };
 
     Ok(match loaded.liveness(rows.now, rows.now).refusal() {
         None => None,
         Some(Refusal::Revoked(by)) => Some(by),
-        Some(Refusal::Expired { idle, .. }) => Some(expired_at(idle)),
-        Some(_) => Some(expired_at(UnixMs::default())),
+        Some(Refusal::Expired { idle, .. }) => Some(expiry_at(idle)),
+        Some(_) => Some(expiry_at(UnixMs::default())),
     })
 }

@@ -31,10 +31,10 @@ fn replaced_cutoff(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Opti
         return Ok(None);
     }
     let names = matching.keys();
-    let found: Option<Cutoff> =
+    let cutoff: Option<Cutoff> =
         read_row(rows.tables, &keys::cutoff(rows.id(), cutoff_mask(names), names))?;
-    let Some(found) = found else { return Ok(None) };
-    Ok(found.is_in_force(rows)?.then_some(found))
+    let Some(cutoff) = cutoff else { return Ok(None) };
+    Ok(cutoff.is_in_force(rows)?.then_some(cutoff))
 }
 
 /// The exceptions of a revocation: families and sessions, each with its creation position.
@@ -55,7 +55,7 @@ impl Spared {
     ) -> RowsResult<Self> {
         let mut spared = Self::default();
         let now = rows.now;
-        let earlier = replaced_cutoff(rows, matching)?;
+        let earlier_cutoff = replaced_cutoff(rows, matching)?;
         let mut partly_revoked = Vec::new();
         let mut carried_over = Vec::new();
 
@@ -66,18 +66,17 @@ impl Spared {
                 continue;
             }
 
-            let since = loaded.row.authenticated_at;
-            match earlier
-                .as_ref()
-                .filter(|cutoff| since < cutoff.position && !cutoff.spared.has_session(name))
-            {
+            let authenticated_at = loaded.row.authenticated_at;
+            match earlier_cutoff.as_ref().filter(|cutoff| {
+                authenticated_at < cutoff.position && !cutoff.spared.has_session(name)
+            }) {
                 None => spared.sessions.push((name.clone(), loaded.row.created)),
                 // The earlier cutoff revoked part of this session, such as one client's families,
                 // which must not become active again. Carry over only the families that it spared.
-                Some(earlier) => {
+                Some(earlier_cutoff) => {
                     partly_revoked.push(name);
                     carried_over =
-                        earlier.spared.families.iter().map(|(family, _)| *family).collect();
+                        earlier_cutoff.spared.families.iter().map(|(family, _)| *family).collect();
                 }
             }
         }
@@ -101,15 +100,15 @@ impl Spared {
 
             // The earlier cutoff did not match this family, but may have revoked records that are
             // bound to it. Sparing the family now would make those records active again.
-            if let Some(earlier) = &earlier
-                && loaded.row.origin < earlier.position
-                && !earlier.spared.spares(&loaded.row.roots(*family))
+            if let Some(earlier_cutoff) = &earlier_cutoff
+                && loaded.row.origin < earlier_cutoff.position
+                && !earlier_cutoff.spared.spares(&loaded.row.roots(*family))
                 && level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS
             {
                 continue;
             }
 
-            if !spared.loses_session(rows, matching, &loaded.row)? {
+            if !spared.revokes_session(rows, matching, &loaded.row)? {
                 spared.families.push((*family, loaded.row.created));
             }
         }
@@ -117,7 +116,7 @@ impl Spared {
         // Check the ancestors last, because an ancestor may itself be spared.
         if level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS {
             for (family, _) in spared.families.clone() {
-                if spared.loses_ancestor(rows, matching, family)? {
+                if spared.revokes_ancestor(rows, matching, family)? {
                     spared.families.retain(|(other, _)| *other != family);
                 }
             }
@@ -128,59 +127,63 @@ impl Spared {
 
     /// Returns whether a revocation with the criteria `matching` and these exceptions revokes the
     /// session of the family in `row`.
-    fn loses_session(
+    fn revokes_session(
         &self,
         rows: TenantRows<'_>,
         matching: &Criteria,
         row: &FamilyRow,
     ) -> RowsResult<bool> {
-        let Some(bound) = row.session.as_ref().filter(|id| !self.has_session(id)) else {
+        let Some(session_id) = row.session.as_ref().filter(|id| !self.has_session(id)) else {
             return Ok(false);
         };
-        let Some(session) = session::load(rows, bound)? else { return Ok(false) };
-        matches_now(matching, rows, &session.row.matched_fields(bound))
+        let Some(session) = session::load(rows, session_id)? else { return Ok(false) };
+        matches_now(matching, rows, &session.row.matched_fields(session_id))
     }
 
     /// Returns whether `matching` revokes an ancestor of an active exchanged family.
-    fn loses_ancestor(
+    fn revokes_ancestor(
         &self,
         rows: TenantRows<'_>,
         matching: &Criteria,
         family: FamilyId,
     ) -> RowsResult<bool> {
-        let mut next = family::load(rows, family)?.and_then(|loaded| loaded.row.links.parent);
-        while let Some(parent) = next
+        let mut next_parent =
+            family::load(rows, family)?.and_then(|loaded| loaded.row.links.parent);
+        while let Some(parent) = next_parent
             && let Some(LoadedFamily { row, .. }) = family::load(rows, parent)?
         {
             let is_revoked = matches_now(matching, rows, &row.matched_fields())?
                 && !self.spares(&row.roots(parent));
-            if is_revoked || self.loses_session(rows, matching, &row)? {
+            if is_revoked || self.revokes_session(rows, matching, &row)? {
                 return Ok(true);
             }
-            next = row.links.parent;
+            next_parent = row.links.parent;
         }
         Ok(false)
     }
 
     /// Returns whether the login or record with these roots is spared.
     pub(crate) fn spares(&self, roots: &Roots<'_>) -> bool {
-        let family = |wanted: FamilyId, accepts: &dyn Fn(Position) -> bool| {
+        let spares_family = |wanted: FamilyId, accepts: &dyn Fn(Position) -> bool| {
             self.families.iter().any(|(family, created)| *family == wanted && accepts(*created))
         };
-        let session = |accepts: &dyn Fn(Position) -> bool| {
+        let spares_session = |accepts: &dyn Fn(Position) -> bool| {
             let named = |name: &SessionId| Some(name) == roots.session;
             self.sessions.iter().any(|(session, created)| named(session) && accepts(*created))
         };
 
         // Ids can be reused, so compare creation positions, too. A login must be exactly the spared
         // one. A dependent login or record must not be older than its spared root.
-        let same = |created| created == roots.created;
-        let since = |created: Position| created <= roots.created;
+        let is_same_login = |created| created == roots.created;
+        let existed_at_creation = |created: Position| created <= roots.created;
         match roots.owner {
-            RootsOwner::Session => session(&same),
-            RootsOwner::Family(id) => family(id, &same) || session(&since),
+            RootsOwner::Session => spares_session(&is_same_login),
+            RootsOwner::Family(id) => {
+                spares_family(id, &is_same_login) || spares_session(&existed_at_creation)
+            }
             RootsOwner::Record | RootsOwner::KeptRecord { .. } => {
-                roots.family.is_some_and(|bound| family(bound, &since)) || session(&since)
+                roots.family.is_some_and(|bound| spares_family(bound, &existed_at_creation))
+                    || spares_session(&existed_at_creation)
             }
         }
     }

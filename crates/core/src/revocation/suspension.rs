@@ -54,8 +54,8 @@ pub(crate) fn suspended_by(
     client: Option<&str>,
 ) -> RowsResult<Option<RevokedBy>> {
     let mut first = None;
-    let named = [(SUBJECT, subject), (CLIENT, client), (TENANT, Some(""))];
-    for (kind, name) in named {
+    let candidates = [(SUBJECT, subject), (CLIENT, client), (TENANT, Some(""))];
+    for (kind, name) in candidates {
         let Some(name) = name else { continue };
         if rows.tenant.suspensions & kind == 0 {
             continue;
@@ -75,7 +75,7 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
     let suspended = Suspended { position: ctx.position, at: ctx.now, reason };
     let (kind, key) = match &command.what {
         Suspendable::Family(family) => {
-            return change_family(ctx, tenant, *family, &command.what, Some(suspended));
+            return set_family_suspension(ctx, tenant, *family, &command.what, Some(suspended));
         }
         target => kind_and_key(&tenant.id, target),
     };
@@ -98,7 +98,7 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
 pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -> Outcome {
     let key = match &command.what {
         Suspendable::Family(family) => {
-            return change_family(ctx, tenant, *family, &command.what, None);
+            return set_family_suspension(ctx, tenant, *family, &command.what, None);
         }
         target => kind_and_key(&tenant.id, target).1,
     };
@@ -151,7 +151,7 @@ pub(crate) fn parse_target(kind: u8, name: &str) -> Option<Suspendable> {
 
 /// Suspends a family, or resumes it if `suspended` is `None`. Fails with the corresponding refusal
 /// if the family is unknown, revoked or expired.
-fn change_family(
+fn set_family_suspension(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     family: FamilyId,
@@ -165,8 +165,8 @@ fn change_family(
     let already = loaded.row.suspended.is_some() == suspended.is_some();
     let suspends = suspended.is_some();
     if !already {
-        if let Some(ended) = &loaded.row.suspended {
-            resumed::record_resumption(ctx, &tenant.id, what, ended.at)?;
+        if let Some(lifted_suspension) = &loaded.row.suspended {
+            resumed::record_resumption(ctx, &tenant.id, what, lifted_suspension.at)?;
         }
         loaded.row.suspended = suspended;
         ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());

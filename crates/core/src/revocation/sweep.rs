@@ -44,7 +44,7 @@ pub(crate) enum Candidates {
 impl Candidates {
     /// Selects the narrowest family index for the criteria, or all families.
     pub(crate) fn for_families(id: &TenantId, matching: &Criteria) -> Self {
-        family::index::smallest(id, matching.keys()).map_or(Self::All, Self::Index)
+        family::index::most_selective(id, matching.keys()).map_or(Self::All, Self::Index)
     }
 
     /// Selects the subject's session index if the criteria name a subject, or else all sessions.
@@ -89,9 +89,14 @@ impl Candidates {
 
     /// Returns the login's row under `key`. In a full scan, `scanned_value` already is that row.
     /// After an index scan, the row must be read.
-    fn row(&self, tables: &dyn ReadTables, key: &[u8], found: &Bytes) -> RowsResult<Option<Bytes>> {
+    fn row(
+        &self,
+        tables: &dyn ReadTables,
+        key: &[u8],
+        scanned_value: &Bytes,
+    ) -> RowsResult<Option<Bytes>> {
         match self {
-            Self::All => Ok(Some(found.clone())),
+            Self::All => Ok(Some(scanned_value.clone())),
             Self::Index(_) => tables.get(key),
         }
     }
@@ -189,18 +194,18 @@ fn step(
     let mut remaining = rows_max as usize;
     let mut marked = 0;
     while remaining > 0 && pass.oldest().stage != Stage::Done && !ctx.tables.is_spent() {
-        let page = remaining.min(SCAN_BATCH_ROWS);
-        let (scanned, matched) = sweep_rows(ctx, tenant, &mut pass, page)?;
+        let batch_size = remaining.min(SCAN_BATCH_ROWS);
+        let (scanned, matched) = sweep_rows(ctx, tenant, &mut pass, batch_size)?;
         pass.record_scanned(scanned);
         marked += matched;
 
         // A short batch with budget to spare means that this stage has no more rows.
-        if scanned < page && !ctx.tables.is_spent() {
-            let sessions =
+        if scanned < batch_size && !ctx.tables.is_spent() {
+            let needs_session_stage =
                 pass.0.iter().any(|member| can_match_sessions(&member.predicate.matching));
             let oldest = pass.oldest();
             oldest.stage = match oldest.stage {
-                Stage::Families if sessions => Stage::Sessions,
+                Stage::Families if needs_session_stage => Stage::Sessions,
                 _ => Stage::Done,
             };
             oldest.after = None;
@@ -258,10 +263,10 @@ fn sweep_rows(
 
     let mut scanned = 0;
     let mut marked = 0;
-    for (key, found) in &rows {
+    for (key, scanned_value) in &rows {
         marked += u32::from(match kind {
-            kind::FAMILY => mark_family(ctx, tenant, pass, &source, key, found)?,
-            _ => mark_session(ctx, tenant, pass, &source, key, found)?,
+            kind::FAMILY => mark_family(ctx, tenant, pass, &source, key, scanned_value)?,
+            _ => mark_session(ctx, tenant, pass, &source, key, scanned_value)?,
         });
         scanned += 1;
         if ctx.tables.is_spent() {
@@ -288,12 +293,12 @@ fn mark_family(
     pass: &mut SweepPass,
     source: &Candidates,
     key: &[u8],
-    found: &Bytes,
+    scanned_value: &Bytes,
 ) -> RowsResult<bool> {
     let id = &tenant.id;
     let Some((family, created)) = source.family(key) else { return Ok(false) };
     let key = keys::family(id, family);
-    let Some(bytes) = source.row(ctx.tables, &key, found)? else { return Ok(false) };
+    let Some(bytes) = source.row(ctx.tables, &key, scanned_value)? else { return Ok(false) };
     let mut row = FamilyRow::decode(&bytes)?;
 
     // A newer family may have reused the id. That family has its own index entry.
@@ -331,12 +336,12 @@ fn mark_session(
     pass: &mut SweepPass,
     source: &Candidates,
     key: &[u8],
-    found: &Bytes,
+    scanned_value: &Bytes,
 ) -> RowsResult<bool> {
     let id = &tenant.id;
     let Some(session) = source.session(key) else { return Ok(false) };
     let key = keys::session(id, &session);
-    let Some(bytes) = source.row(ctx.tables, &key, found)? else { return Ok(false) };
+    let Some(bytes) = source.row(ctx.tables, &key, scanned_value)? else { return Ok(false) };
     let mut row: SessionRow = decode_row(&bytes)?;
     if row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);

@@ -39,18 +39,19 @@ pub fn revocation(
         return Ok(active);
     }
 
-    let done: Option<Predicate> = read_row(tables, &keys::revocation(tenant, revocation))?;
-    if let Some(done) = done {
-        let loaded = Some(done).filter(|done| now < done.forgotten_at()).map(Predicate::view);
-        return Ok(loaded.ok_or(Refusal::NotFound)?);
+    let finished: Option<Predicate> = read_row(tables, &keys::revocation(tenant, revocation))?;
+    if let Some(finished) = finished {
+        let view =
+            Some(finished).filter(|finished| now < finished.forgotten_at()).map(Predicate::view);
+        return Ok(view.ok_or(Refusal::NotFound)?);
     }
 
-    Ok(cutoff(tables, now, tenant, revocation)?.ok_or(Refusal::NotFound)?)
+    Ok(cutoff_view(tables, now, tenant, revocation)?.ok_or(Refusal::NotFound)?)
 }
 
 /// Builds the status of the cutoff at the position `revocation` from its feed entry. Returns `None`
 /// if there is no such cutoff, or if the entry has expired.
-fn cutoff(
+fn cutoff_view(
     tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
@@ -115,15 +116,15 @@ pub fn next_revocation_sweep(
         };
         let predicate =
             first_key(kind::PREDICATE)?.and_then(|key| keys::revocation::parse_active(&key));
-        let reporting = first_key(kind::REPORT)?.and_then(|key| keys::parse_tenant(&key));
-        let due = predicate.into_iter().chain(reporting.map(|id| (id, report::SWEEP_SENTINEL)));
+        let report_tenant = first_key(kind::REPORT)?.and_then(|key| keys::parse_tenant(&key));
+        let due = predicate.into_iter().chain(report_tenant.map(|id| (id, report::SWEEP_SENTINEL)));
         let Some((tenant, revocation)) = due.min_by_key(|(id, _)| keys::tenant(id)) else {
             continue;
         };
 
         let (from, to) = keys::tenant_range(kind::PREDICATE, &tenant);
-        let active = tables.scan(&from, &to, limits::PREDICATES_HIGH_WATERMARK)?.len();
-        let crowded = active >= limits::PREDICATES_HIGH_WATERMARK;
+        let active_count = tables.scan(&from, &to, limits::PREDICATES_HIGH_WATERMARK)?.len();
+        let crowded = active_count >= limits::PREDICATES_HIGH_WATERMARK;
         return Ok(Some(DueSweep { tenant, revocation, crowded }));
     }
     Ok(None)
@@ -163,7 +164,7 @@ pub(crate) struct LoginCounter {
     after: Option<Vec<u8>>,
     /// The number of visited families, or of visited sessions in the second stage.
     scanned: u64,
-    found: u64,
+    matched: u64,
     count: MatchCount,
 }
 
@@ -180,7 +181,7 @@ impl LoginCounter {
             in_session_stage: false,
             after,
             scanned: 0,
-            found: 0,
+            matched: 0,
             count,
         }
     }
@@ -225,12 +226,12 @@ impl LoginCounter {
         }
 
         self.finish_stage(rows, is_complete)?;
-        let more = !self.in_session_stage && can_match_sessions(&self.matching);
+        let needs_session_stage = !self.in_session_stage && can_match_sessions(&self.matching);
         self.in_session_stage = true;
         self.after = None;
         self.scanned = 0;
-        self.found = 0;
-        Ok((!more).then_some(self.count))
+        self.matched = 0;
+        Ok((!needs_session_stage).then_some(self.count))
     }
 
     /// Stores the result of the family or session stage. If the family scan was not complete, the
@@ -238,11 +239,11 @@ impl LoginCounter {
     fn finish_stage(&mut self, rows: TenantRows<'_>, is_complete: bool) -> RowsResult<()> {
         self.count.exact &= is_complete;
         if self.in_session_stage {
-            self.count.sessions = self.found;
+            self.count.sessions = self.matched;
             return Ok(());
         }
 
-        self.count.families = self.found;
+        self.count.families = self.matched;
         if !is_complete {
             let source = Candidates::for_families(rows.id(), &self.matching);
             let total = match source {
@@ -255,7 +256,7 @@ impl LoginCounter {
 
             // Extrapolate from the visited families, which are ordered by their random ids or by
             // creation.
-            let scaled = u128::from(self.found) * u128::from(total.max(self.scanned));
+            let scaled = u128::from(self.matched) * u128::from(total.max(self.scanned));
             let scaled = scaled / u128::from(self.scanned.max(1));
             self.count.families = u64::try_from(scaled).unwrap_or(u64::MAX);
         }
@@ -264,7 +265,7 @@ impl LoginCounter {
 
     /// Counts a matching family or session if the revocation applies to it.
     fn add(&mut self, roots: &Roots<'_>, is_live: bool, by: Option<&RevokedBy>, ends_at: UnixMs) {
-        self.found += u64::from(self.applies_to(roots, is_live, by, ends_at));
+        self.matched += u64::from(self.applies_to(roots, is_live, by, ends_at));
     }
 
     /// Returns whether the revocation applies to a matching login that expires at `ends_at`.
@@ -289,10 +290,10 @@ impl LoginCounter {
     fn scan_families(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
         let source = Candidates::for_families(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::FAMILY, self.after.as_ref());
-        let found = rows.tables.scan(&from, &to, rows_max)?;
+        let scanned_rows = rows.tables.scan(&from, &to, rows_max)?;
 
         let mut visited = 0;
-        for (key, _) in &found {
+        for (key, _) in &scanned_rows {
             if visited > 0 && rows.tables.is_spent() {
                 break;
             }
@@ -311,7 +312,7 @@ impl LoginCounter {
             self.add(&row.roots(family), is_live, loaded.revoked.as_ref(), row.idle_expires_at);
         }
 
-        if let Some((key, _)) = found[..visited].last() {
+        if let Some((key, _)) = scanned_rows[..visited].last() {
             self.after = Some(key.to_vec());
         }
         self.scanned += visited as u64;
@@ -325,10 +326,11 @@ impl LoginCounter {
             // A single named session needs no scan. Reporting 0 rows completes the stage.
             Some(name) => (vec![name.clone()], 0),
             None => {
-                let found = rows.tables.scan(&from, &to, rows_max)?;
-                self.after = found.last().map(|(key, _)| key.to_vec());
-                let names = found.iter().filter_map(|(key, _)| source.session(key)).collect();
-                (names, found.len())
+                let scanned_rows = rows.tables.scan(&from, &to, rows_max)?;
+                self.after = scanned_rows.last().map(|(key, _)| key.to_vec());
+                let names =
+                    scanned_rows.iter().filter_map(|(key, _)| source.session(key)).collect();
+                (names, scanned_rows.len())
             }
         };
         self.scanned += scanned as u64;

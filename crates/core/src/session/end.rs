@@ -37,7 +37,7 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
 
     // A session that has only expired must still be revoked, because its access tokens may outlive
     // it.
-    let expired = ctx.level >= Level::OF_LASTING_REVOCATIONS
+    let has_only_expired = ctx.level >= Level::OF_LASTING_REVOCATIONS
         && ended.is_some_and(|by| by.is_expiry())
         && super::permanent_revocation(
             ctx.tenant_rows(tenant),
@@ -45,21 +45,21 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
             loaded.row.created,
         )?
         .is_none();
-    let is_new = !already || expired;
+    let is_first_revocation = !already || has_only_expired;
 
     // If a device's cutoff ended the session, views may have missed that, because they don't know a
     // session's device. They must then be notified even though the session has already ended.
     let is_new_to_views = ctx.level >= Level::OF_INDIRECT_ENDS
         && loaded.row.device.is_some()
         && loaded.row.dead.is_none();
-    if is_new || is_new_to_views {
+    if is_first_revocation || is_new_to_views {
         assert!(loaded.row.dead.is_none(), "a session's row is marked as revoked only once");
         loaded.row.dead = Some(ctx.revocation(RevocationCause::Session, command.reason.clone()));
         let session = command.session.clone();
         let subject = loaded.row.subject.clone();
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
 
-        if is_new {
+        if is_first_revocation {
             ctx.event(id, None, EventKind::SessionEnded { session, subject });
         } else {
             notify_views(ctx, id, session)?;

@@ -42,7 +42,7 @@ pub fn sessions(
     subject: &SubjectId,
     after: Option<&SessionId>,
     rows_max: u32,
-    ended: bool,
+    include_ended: bool,
 ) -> Result<Page<SessionView, SessionId>, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let limit = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
@@ -56,7 +56,7 @@ pub fn sessions(
         let is_listed = match loaded.liveness(now) {
             Liveness::Gone => false,
             Liveness::Active => true,
-            _ => ended,
+            _ => include_ended,
         };
         if is_listed {
             rows.push(SessionView { payload: Bytes::new(), ..view(session, loaded, now) });

@@ -70,13 +70,15 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
             ctx.tenant(&command.tenant)?.ok_or(Refusal::TenantUnknown)?;
 
             let has_same_url = |(tenant, stored): &(TenantId, StoredIssuer)| {
-                let found = stored.issuer.url.trim_end_matches('/');
-                *tenant != command.tenant && found == issuer.url.trim_end_matches('/')
+                let other_url = stored.issuer.url.trim_end_matches('/');
+                *tenant != command.tenant && other_url == issuer.url.trim_end_matches('/')
             };
-            if let Some((other, _)) = load_all(ctx.tables)?.iter().find(|entry| has_same_url(entry))
+            if let Some((other_tenant, _)) =
+                load_all(ctx.tables)?.iter().find(|entry| has_same_url(entry))
             {
                 let problem = format!(
-                    "belongs to the tenant {other} already: receivers tell issuers apart by it"
+                    "belongs to the tenant {other_tenant} already: \
+                     receivers tell issuers apart by it"
                 );
                 return Err(Refusal::invalid("url", &problem).into());
             }

@@ -43,19 +43,19 @@ impl Shuffle {
 
     /// Precomputes the permutation of one list, for many lookups.
     pub(crate) fn list_order(&self, list: u64) -> ListOrder {
-        let all =
+        let inputs =
             (0..FEISTEL_ROUNDS).flat_map(|round| (0..HALF_RANGE).map(move |half| (round, half)));
-        ListOrder(all.map(|(round, half)| self.mix(list, round, half)).collect())
+        ListOrder(inputs.map(|(round, half)| self.mix(list, round, half)).collect())
     }
 
     /// The Feistel round function: hashes half of a slot number with the secret seed.
     fn mix(&self, list: u64, round: usize, half: usize) -> u16 {
-        let mut mixed = Sha256::new_with_prefix(&self.seed.0);
-        mixed.update(list.to_be_bytes());
-        mixed.update([round as u8]);
-        mixed.update((half as u16).to_be_bytes());
-        let mixed = mixed.finalize();
-        u16::from_be_bytes([mixed[0], mixed[1]]) % HALF_RANGE as u16
+        let mut hasher = Sha256::new_with_prefix(&self.seed.0);
+        hasher.update(list.to_be_bytes());
+        hasher.update([round as u8]);
+        hasher.update((half as u16).to_be_bytes());
+        let digest = hasher.finalize();
+        u16::from_be_bytes([digest[0], digest[1]]) % HALF_RANGE as u16
     }
 }
 

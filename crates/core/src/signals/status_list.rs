@@ -51,7 +51,7 @@ struct UpdateStart {
     clock: UnixMs,
     /// A hash of the active predicates. If it changes, all tokens are checked again, because a
     /// predicate's revocations only reach the feed when its sweep marks them.
-    predicates: u64,
+    predicates_hash: u64,
 }
 
 /// The progress of an incremental update of the list.
@@ -62,9 +62,9 @@ struct ListUpdate {
     /// The feed cursor, or `None` once the feed has been read to its end.
     after: Option<Position>,
     /// The number of slots that had been checked when the update started.
-    known: usize,
+    known_slots: usize,
     /// The next slot below `known_slots` whose token must be compared with the changes.
-    compared: usize,
+    next_slot: usize,
 }
 
 /// The number of known tokens that one update step compares with the recent changes.
@@ -118,29 +118,29 @@ impl StatusList {
 
         let update = self.update.take();
         let clock = FeedClock::load(tables, meta)?;
-        let mut update = update.unwrap_or_else(|| self.begin(meta, clock, &tenant));
+        let mut update = update.unwrap_or_else(|| self.begin_update(meta, clock, &tenant));
 
         // Phase 1: read the feed since the last update, and collect the names that it affects.
         if let Some(after) = update.after {
-            let found = feed::entries(tables, id, after, rows_max)?;
-            found.iter().for_each(|entry| update.changed.add(entry));
-            let last = found.last().map(|entry| entry.position);
-            update.after = last.filter(|_| found.len() == rows_max);
+            let entries = feed::entries(tables, id, after, rows_max)?;
+            entries.iter().for_each(|entry| update.changed.add(entry));
+            let last_position = entries.last().map(|entry| entry.position);
+            update.after = last_position.filter(|_| entries.len() == rows_max);
             // If nothing has changed, skip phase 2.
-            update.compared = if update.changed.is_empty() { update.known } else { 0 };
+            update.next_slot = if update.changed.is_empty() { update.known_slots } else { 0 };
             self.update = Some(update);
             return Ok(false);
         }
 
         let rows = tenant.rows(tables, meta.clock);
-        let begin = self.number * STATUS_LIST_LEN;
-        let end = begin + STATUS_LIST_LEN;
+        let first_slot = self.number * STATUS_LIST_LEN;
+        let end_slot = first_slot + STATUS_LIST_LEN;
 
         // Phase 2: check the known tokens that have one of those names again.
-        if update.compared < update.known {
+        if update.next_slot < update.known_slots {
             for (slot, token) in self.next_affected(&mut update, rows, rows_max)? {
                 let access = access::check_claims(&rows, &token.claims.as_claims())?;
-                self.set(slot, access != Access::Active);
+                self.set_denied(slot, access != Access::Active);
             }
             self.update = Some(update);
             return Ok(false);
@@ -160,12 +160,13 @@ impl StatusList {
         }
 
         // Phase 3: add the tokens that were issued since the last update.
-        let page = tracked::page(tables, id, begin + self.names.len() as u64..end, rows_max)?;
+        let page =
+            tracked::page(tables, id, first_slot + self.names.len() as u64..end_slot, rows_max)?;
         for (slot, token) in &page {
             let access = access::check_claims(&rows, &token.claims.as_claims())?;
-            self.set(*slot, access != Access::Active);
+            self.set_denied(*slot, access != Access::Active);
             // The rows of expired tokens are gone, so fill their slots with empty hashes.
-            self.names.resize((*slot - begin) as usize, NameHashes::default());
+            self.names.resize((*slot - first_slot) as usize, NameHashes::default());
             self.names.push(NameHashes::from_token(token));
         }
         if page.len() == rows_max {
@@ -177,7 +178,8 @@ impl StatusList {
         // doing this in the first update is enough.
         if self.last_update.is_none() {
             for (from, to) in tracked::load_slots(tables, id)?.lost {
-                (from.max(begin)..to.min(end)).for_each(|slot| self.set(slot, true));
+                (from.max(first_slot)..to.min(end_slot))
+                    .for_each(|slot| self.set_denied(slot, true));
             }
         }
 
@@ -192,13 +194,13 @@ impl StatusList {
         rows: TenantRows<'_>,
         rows_max: usize,
     ) -> Result<Vec<(u64, Tracked)>, TablesError> {
-        let end = update.known.min(update.compared + TOKENS_COMPARED_PER_STEP);
+        let end = update.known_slots.min(update.next_slot + TOKENS_COMPARED_PER_STEP);
         let mut slots = Vec::new();
-        while update.compared < end && slots.len() < rows_max {
-            if update.changed.may_affect(&self.names[update.compared]) {
-                slots.push(self.number * STATUS_LIST_LEN + update.compared as u64);
+        while update.next_slot < end && slots.len() < rows_max {
+            if update.changed.may_affect(&self.names[update.next_slot]) {
+                slots.push(self.number * STATUS_LIST_LEN + update.next_slot as u64);
             }
-            update.compared += 1;
+            update.next_slot += 1;
         }
 
         let (Some(first), Some(last)) = (slots.first(), slots.last()) else {
@@ -211,32 +213,38 @@ impl StatusList {
             return tracked::page(rows.tables, rows.id(), range, 2 * slots.len());
         }
 
-        let mut found = Vec::with_capacity(slots.len());
+        let mut tokens = Vec::with_capacity(slots.len());
         for slot in slots {
-            found.extend(tracked::page(rows.tables, rows.id(), slot..slot + 1, 1)?);
+            tokens.extend(tracked::page(rows.tables, rows.id(), slot..slot + 1, 1)?);
         }
-        Ok(found)
+        Ok(tokens)
     }
 
     /// Starts an update. All tokens are checked again if the feed has a gap since the last update,
     /// or if the active predicates have changed.
-    fn begin(&self, meta: &Meta, clock: FeedClock, tenant: &Tenant) -> ListUpdate {
-        let predicates = tenant.active_predicates.iter().map(|predicate| predicate.position.0);
-        let predicates =
-            predicates.fold(0, |sum: u64, position| sum.wrapping_mul(31).wrapping_add(position));
-        let start = UpdateStart { position: meta.position, clock: meta.clock, predicates };
+    fn begin_update(&self, meta: &Meta, clock: FeedClock, tenant: &Tenant) -> ListUpdate {
+        let positions = tenant.active_predicates.iter().map(|predicate| predicate.position.0);
+        let predicates_hash =
+            positions.fold(0, |sum: u64, position| sum.wrapping_mul(31).wrapping_add(position));
+        let start = UpdateStart { position: meta.position, clock: meta.clock, predicates_hash };
 
         let mut changed = ChangedNames::default();
-        if let Some(seen) = self.last_update {
-            let is_known = clock.reaches_back_to(seen.position, seen.clock);
-            changed.all = !is_known || seen.predicates != predicates;
+        if let Some(previous) = self.last_update {
+            let is_feed_complete = clock.reaches_back_to(previous.position, previous.clock);
+            changed.affects_all = !is_feed_complete || previous.predicates_hash != predicates_hash;
         }
 
-        let after = self.last_update.map(|seen| seen.position);
-        ListUpdate { start, changed, after, known: self.names.len(), compared: self.names.len() }
+        let after = self.last_update.map(|previous| previous.position);
+        ListUpdate {
+            start,
+            changed,
+            after,
+            known_slots: self.names.len(),
+            next_slot: self.names.len(),
+        }
     }
 
-    fn set(&mut self, slot: u64, denied: bool) {
+    fn set_denied(&mut self, slot: u64, denied: bool) {
         let slot = (slot % STATUS_LIST_LEN) as u32;
         let index = self.order.as_ref().map_or(slot, |order| order.index(slot)) as usize;
 
@@ -309,13 +317,13 @@ impl NameHashes {
 #[derive(Debug, Default)]
 struct ChangedNames {
     /// Whether every token must be checked again, regardless of its claims.
-    all: bool,
+    affects_all: bool,
     hashes: [HashSet<u32>; 6],
 }
 
 impl ChangedNames {
     fn is_empty(&self) -> bool {
-        !self.all && self.hashes.iter().all(HashSet::is_empty)
+        !self.affects_all && self.hashes.iter().all(HashSet::is_empty)
     }
 
     #[deny(clippy::wildcard_enum_match_arm, reason = "each new change needs its own arm")]
@@ -335,21 +343,21 @@ impl ChangedNames {
                     Suspendable::Subject(id) => Name::Subject(id),
                     Suspendable::Client(id) => Name::Client(id),
                     Suspendable::Family(id) => Name::Family(id),
-                    Suspendable::Tenant => return self.all = true,
+                    Suspendable::Tenant => return self.affects_all = true,
                 },
-                Change::Cutoff { .. } => return self.all = true,
+                Change::Cutoff { .. } => return self.affects_all = true,
                 Change::Signal(_) | Change::Ended(_) | Change::WasOver { .. } => continue,
-                _ => return self.all = true,
+                _ => return self.affects_all = true,
             };
 
-            let (kind, number) = name.kind_and_hash();
-            self.hashes[kind].insert(number);
+            let (kind, hash) = name.kind_and_hash();
+            self.hashes[kind].insert(hash);
         }
     }
 
     fn may_affect(&self, names: &NameHashes) -> bool {
         let mut kinds = self.hashes.iter().zip(&names.hashes);
-        self.all
+        self.affects_all
             || names.has_unnamed_roots
             || kinds.any(|(changed, name)| !changed.is_empty() && changed.contains(name))
     }

@@ -72,8 +72,8 @@ pub fn page(
 ) -> Result<Vec<NamedStream>, TablesError> {
     let (first, to) = keys::all(kind::STREAM);
     let from = after.map_or(first, |(tenant, id)| keys::successor(&keys::stream(tenant, id)));
-    let name = |key: &[u8]| keys::parse_tenant(key).zip(keys::parse_stream(key));
-    read_rows(tables, (from, to), rows_max, name)
+    let parse_name = |key: &[u8]| keys::parse_tenant(key).zip(keys::parse_stream(key));
+    read_rows(tables, (from, to), rows_max, parse_name)
 }
 
 /// Returns whether the OAuth client that owns a stream is suspended.
@@ -96,8 +96,8 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
 
     let key = keys::stream(tenant, id);
     let stored: Option<StoredStream> = read_row(ctx.tables, &key)?;
-    let found = stored.as_ref().map_or(0, |stored| stored.version);
-    Refusal::check_version(Some(*version), found)?;
+    let stored_version = stored.as_ref().map_or(0, |stored| stored.version);
+    Refusal::check_version(Some(*version), stored_version)?;
 
     let progress_key = keys::heard(tenant, id);
     match (stream, &stored) {
@@ -168,9 +168,9 @@ pub(crate) fn acknowledge(
     // Acknowledgements above the limit are dropped, and those events are resent.
     ahead.truncate(limits::ACKNOWLEDGED_AHEAD_MAX);
 
-    let new = Acknowledged { through, at, ahead };
-    if new != previous {
-        ctx.put(key, Some(&old), encode(&new));
+    let merged = Acknowledged { through, at, ahead };
+    if merged != previous {
+        ctx.put(key, Some(&old), encode(&merged));
     }
     Ok(Done::Acknowledged)
 }

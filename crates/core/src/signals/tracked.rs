@@ -89,14 +89,14 @@ impl StatusPlaces {
     /// Starts a new list for the next slot if the base URL has changed.
     fn set_base_url(&mut self, endpoints: &Arc<str>) {
         if self.homes.last().is_none_or(|(_, base_url)| base_url != endpoints) {
-            let list = self.new_list();
+            let list = self.start_new_list();
             self.homes.push((list, Arc::clone(endpoints)));
             self.homes.drain(..self.homes.len().saturating_sub(BASE_URLS_MAX));
         }
     }
 
     /// Skips the remaining slots of the last list, and returns the number of the next list.
-    fn new_list(&mut self) -> u64 {
+    fn start_new_list(&mut self) -> u64 {
         let list = self.next.div_ceil(limits::STATUS_LIST_LEN);
         self.next = list * limits::STATUS_LIST_LEN;
         list
@@ -120,8 +120,8 @@ impl StatusPlaces {
     /// Returns the URL of a list. `endpoints` is the current base URL.
     #[must_use]
     pub fn uri(&self, tenant: &TenantId, list: u64, endpoints: &str) -> String {
-        let from = self.homes.iter().rev().find(|(from, _)| *from <= list);
-        let base_url = from.map_or(endpoints, |(_, base_url)| base_url);
+        let entry = self.homes.iter().rev().find(|(entry, _)| *entry <= list);
+        let base_url = entry.map_or(endpoints, |(_, base_url)| base_url);
         format!("{base_url}/t/{}/status-lists/{list}", issuer::escape_path_segment(tenant.as_str()))
     }
 
@@ -168,10 +168,10 @@ pub(crate) fn restore(
 
     // Add 2 to round up both the partly used list and the partial second.
     let list = slots.next / limits::STATUS_LIST_LEN + ctx.now.since(backup_at).0 / 1_000 + 2;
-    let begin = list * limits::STATUS_LIST_LEN;
-    slots.lost.push((slots.next, begin));
+    let first_free_slot = list * limits::STATUS_LIST_LEN;
+    slots.lost.push((slots.next, first_free_slot));
     slots.lost.drain(..slots.lost.len().saturating_sub(RESTORES_MAX));
-    slots.next = begin;
+    slots.next = first_free_slot;
     ctx.put(key, Some(&old), encode(&slots));
     Ok(())
 }
@@ -216,14 +216,14 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
         return Err(Refusal::invalid("tenant", problem).into());
     };
 
-    let last = ctx.now.plus(tenant.settings.access_ttl_max);
-    let until = denial::denial_expiry(command.expires_at, last)?;
+    let latest_expiry = ctx.now.plus(tenant.settings.access_ttl_max);
+    let until = denial::denial_expiry(command.expires_at, latest_expiry)?;
     if until <= ctx.now {
         let problem = "has passed: send the token's exp in milliseconds";
         return Err(Refusal::invalid("expires_at", problem).into());
     }
 
-    let (claims, hangs_elsewhere) = complete_claims(ctx, tenant, &command.claims)?;
+    let (claims, has_unnamed_roots) = complete_claims(ctx, tenant, &command.claims)?;
     if claims.jti.is_some() && claims.client.is_none() {
         let problem = "is missing, and its family is not known: a jti is denied together with the \
                        client that it was issued to";
@@ -231,25 +231,25 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
     }
 
     // Allocate the next slot.
-    let key = keys::tracked_count(&tenant.id);
-    let old = ctx.tables.get(&key)?;
+    let slots_key = keys::tracked_count(&tenant.id);
+    let old = ctx.tables.get(&slots_key)?;
     let slots: Option<StatusPlaces> = old.as_ref().map(|row| decode_row(row)).transpose()?;
     let mut slots = slots.unwrap_or_else(|| StatusPlaces::initial(tenant));
     slots.set_base_url(&issuer.issuer.endpoints);
     if slots.shuffle.is_none() && ctx.level >= Level::OF_SHUFFLED_LISTS {
         // Start shuffling with a new list, because issued tokens must keep their indexes.
-        let from = slots.new_list();
+        let from = slots.start_new_list();
         slots.shuffle = Some(Shuffle::new(from, &issuer.issuer, ctx.position));
     }
     let slot = slots.next;
     slots.next += 1;
-    ctx.put(key, old.as_ref(), encode(&slots));
+    ctx.put(slots_key, old.as_ref(), encode(&slots));
 
     // Store the claims, from which the token's bit is computed.
-    let token = Tracked { claims, until, hangs_elsewhere };
-    let key = keys::tracked(&tenant.id, slot);
-    subject_index::update(ctx, &key, &[], token.name().as_slice())?;
-    expiry::put(ctx, key, None, &token, until)?;
+    let token = Tracked { claims, until, hangs_elsewhere: has_unnamed_roots };
+    let token_key = keys::tracked(&tenant.id, slot);
+    subject_index::update(ctx, &token_key, &[], token.name().as_slice())?;
+    expiry::put(ctx, token_key, None, &token, until)?;
 
     let (list, index) = slots.index(slot);
     let uri = Arc::from(slots.uri(&tenant.id, list, &issuer.issuer.endpoints));
@@ -266,7 +266,7 @@ fn complete_claims(
     let mut claims = claims.clone();
     // Assume unnamed roots for a family or session: if it doesn't exist yet, it may be created
     // later with roots that the token's claims lack.
-    let mut hangs_elsewhere = claims.family.is_some() || claims.session.is_some();
+    let mut has_unnamed_roots = claims.family.is_some() || claims.session.is_some();
 
     // A token with neither a position nor an issue time gets this command's position.
     if claims.issued_at.is_none() {
@@ -287,7 +287,7 @@ fn complete_claims(
             && claims.client.as_ref() == Some(&row.client)
             && row.device.is_none_or(|id| claims.device.as_ref() == Some(&id))
             && row.session.is_none_or(|id| claims.session.as_ref() == Some(&id));
-        hangs_elsewhere = row.links.parent.is_some() || !names_all_roots;
+        has_unnamed_roots = row.links.parent.is_some() || !names_all_roots;
     }
 
     if let Some(session) = &claims.session {
@@ -297,8 +297,8 @@ fn complete_claims(
             claims.subject.as_ref() == Some(&loaded.row.subject)
                 && device.is_none_or(|id| claims.device.as_ref() == Some(&id))
         });
-        hangs_elsewhere |= !names_all_roots;
+        has_unnamed_roots |= !names_all_roots;
     }
 
-    Ok((claims, hangs_elsewhere))
+    Ok((claims, has_unnamed_roots))
 }

@@ -36,17 +36,17 @@ fn surcharge(key: &[u8], bytes: usize) -> Work {
 impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {
     #[inline]
     fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
-        let found = self.tables.get(key)?;
-        let bytes = found.as_ref().map_or(0, Bytes::len);
+        let value = self.tables.get(key)?;
+        let bytes = value.as_ref().map_or(0, Bytes::len);
         self.budget.spend(Work::rows(1) + Work::read(bytes) + surcharge(key, bytes));
-        Ok(found)
+        Ok(value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], rows_max: usize) -> RowsResult<Vec<(Bytes, Bytes)>> {
-        let found = self.tables.scan(from, to, rows_max)?;
-        let bytes = found.iter().map(|(key, value)| key.len() + value.len()).sum();
-        self.budget.spend(Work::rows(1 + found.len()) + Work::read(bytes));
-        Ok(found)
+        let rows = self.tables.scan(from, to, rows_max)?;
+        let bytes = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+        self.budget.spend(Work::rows(1 + rows.len()) + Work::read(bytes));
+        Ok(rows)
     }
 
     fn budget(&self) -> Option<&Budget> {
@@ -68,9 +68,9 @@ impl<R: DerefMut<Target: Tables>> Tables for Metered<'_, R> {
 /// because all replicas must count the same work for a command.
 pub(crate) fn unmetered<R>(tables: &dyn ReadTables, read: impl FnOnce(&dyn ReadTables) -> R) -> R {
     let before = tables.budget().map(|budget| (budget, budget.spent()));
-    let found = read(tables);
+    let result = read(tables);
     if let Some((budget, spent)) = before {
         budget.reset_to(spent);
     }
-    found
+    result
 }

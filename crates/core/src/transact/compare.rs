@@ -78,8 +78,8 @@ fn holds(
             let loaded = family::load(ctx.tenant_rows(tenant), *family)?;
             // Check expiry at the time when the request was first sent, so that a family does not
             // expire while the request waits in a queue.
-            let at = ctx.now.minus(request.age);
-            loaded.is_some_and(|loaded| loaded.liveness(ctx.now, at).refusal().is_none())
+            let sent_at = ctx.now.minus(request.age);
+            loaded.is_some_and(|loaded| loaded.liveness(ctx.now, sent_at).refusal().is_none())
         }
         Comparison::LockHeld { lock, fence } => {
             lock::is_held(ctx.tables, &tenant.id, lock, *fence, ctx.lease_now)?

@@ -99,7 +99,7 @@ impl Replies for CollectedEvents {
 /// The uncommitted effects of a transaction: its row changes, events and feed entries.
 pub(super) struct Draft {
     changes: BTreeMap<Vec<u8>, Option<Bytes>>,
-    rows: u128,
+    rows_digest: u128,
     collected: CollectedEvents,
     feed: Vec<(TenantId, Change)>,
 }
@@ -112,13 +112,13 @@ pub(super) fn draft<W>(
 ) -> Result<(W, Draft), Error> {
     let mut tables = Overlay { base: &*ctx.tables, changes: BTreeMap::new() };
     let mut collected = CollectedEvents::default();
-    let mut rows = *ctx.rows_digest;
+    let mut rows_digest = *ctx.rows_digest;
     let mut draft_ctx = Context {
         tables: &mut tables,
         replies: &mut collected,
         // Use a separate cache, because the draft may be discarded.
         tenants: &mut TenantCache::new(),
-        rows_digest: &mut rows,
+        rows_digest: &mut rows_digest,
         now: ctx.now,
         lease_now: ctx.lease_now,
         level: ctx.level,
@@ -129,7 +129,7 @@ pub(super) fn draft<W>(
 
     let output = work(&mut draft_ctx)?;
     let feed = draft_ctx.changes;
-    Ok((output, Draft { changes: tables.changes, rows, collected, feed }))
+    Ok((output, Draft { changes: tables.changes, rows_digest, collected, feed }))
 }
 
 impl Draft {
@@ -145,7 +145,7 @@ impl Draft {
 
         // The draft started from the context's digest and updated it with every change, so the
         // draft's digest is now the correct one.
-        *ctx.rows_digest = self.rows;
+        *ctx.rows_digest = self.rows_digest;
         ctx.changes.extend(self.feed);
         self.collected.events.into_iter().for_each(|event| ctx.replies.event(event));
         for (tenant, subject, event) in self.collected.logins {

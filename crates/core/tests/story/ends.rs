@@ -23,18 +23,22 @@ pub fn check_reply_waits(
     let setting: LocalCheckSetting =
         row.map(|(_, value)| codec::decode(value, value.len()).unwrap()).unwrap_or_default();
 
-    let end = invalidation_position(&command.operation, reply, &|kind| setting.covers(Some(kind)));
-    let revokes =
+    let wait_position =
+        invalidation_position(&command.operation, reply, &|kind| setting.covers(Some(kind)));
+    let has_revocation_event =
         events.iter().any(|event| event.position == reply.position && is_revocation(&event.kind));
 
     // Two commands need not wait. A sweep only emits events for a revocation that is already in
     // force. A login that reports no eviction has revoked only families that had expired, and their
     // tokens are not checked locally.
-    let is_maintenance = command.operation.name().starts_with("sweep")
+    let is_exempt = command.operation.name().starts_with("sweep")
         || matches!(&reply.outcome, Ok(Done::FamilyCreated(created)) if created.evicted.is_empty());
-    assert!(!revokes || is_maintenance || end == Some(reply.position), "{command:?} must wait");
+    assert!(
+        !has_revocation_event || is_exempt || wait_position == Some(reply.position),
+        "{command:?} must wait"
+    );
 
-    if setting.is_on && end.is_some() { "  waits for all nodes\n" } else { "" }.to_owned()
+    if setting.is_on && wait_position.is_some() { "  waits for all nodes\n" } else { "" }.to_owned()
 }
 
 fn is_revocation(event: &EventKind) -> bool {

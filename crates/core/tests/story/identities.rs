@@ -18,13 +18,13 @@ pub fn parse_operation(words: &StoryCommand, tenant: &TenantId) -> Option<Operat
     Some(match words.verb() {
         "identity" => Operation::SetIdentity(Box::new(SetIdentity {
             name: IdentityName::new(words.noun()).unwrap(),
-            identity: words.get("gone").is_none().then(|| identity(words)),
+            identity: words.get("gone").is_none().then(|| parse_identity(words)),
             version: words.number("version").unwrap_or_default(),
         })),
         "oauth-client" => Operation::SetOauthClient(Box::new(SetOauthClient {
             tenant: tenant.clone(),
             id: ClientId::new(words.noun()).unwrap(),
-            client: words.get("gone").is_none().then(|| oauth_client(words)),
+            client: words.get("gone").is_none().then(|| parse_oauth_client(words)),
             version: words.number("version").unwrap_or_default(),
         })),
         "delete-tenant" => Operation::DeleteTenant(DeleteTenant {
@@ -37,7 +37,7 @@ pub fn parse_operation(words: &StoryCommand, tenant: &TenantId) -> Option<Operat
             place: words.get("place").map(|_| SubjectCursor::default()),
             rows_max: 1_000,
         })),
-        "local-checks" => Operation::SetLocalChecks(local_checks(words)),
+        "local-checks" => Operation::SetLocalChecks(parse_local_checks(words)),
         "member" => Operation::NameMember(NameMember {
             member: words.noun().parse().unwrap(),
             name: words.get("name").map(Arc::from),
@@ -60,7 +60,7 @@ fn chain_key(number: u64) -> KeyMaterial {
 }
 
 /// Parses `roles=auth-server:acme,operator certificates=web.example keys=one,two`.
-fn identity(words: &StoryCommand) -> Identity {
+fn parse_identity(words: &StoryCommand) -> Identity {
     let list = |name: &str| words.get(name).into_iter().flat_map(|text| text.split(','));
     let grant = |text: &str| {
         let (role, tenant) = text.split_once(':').unwrap_or((text, ""));
@@ -87,7 +87,7 @@ fn keys<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<ApiKey> {
 
 /// Parses `kind=public revoke=own introspect=any access=at secrets=one`. Any other `kind` is the
 /// audience of a resource server.
-fn oauth_client(words: &StoryCommand) -> OauthClient {
+fn parse_oauth_client(words: &StoryCommand) -> OauthClient {
     let reach = |name: &str| words.get(name).and_then(Reach::named).unwrap_or_default();
     let secrets = words.get("secrets").into_iter().flat_map(|text| text.split(','));
 
@@ -105,10 +105,11 @@ fn oauth_client(words: &StoryCommand) -> OauthClient {
 }
 
 /// Parses `off`, `add kinds=a`, `on kinds=a,b` or `on count=65`.
-fn local_checks(words: &StoryCommand) -> SetLocalChecks {
-    let named = words.get("kinds").into_iter().flat_map(|all| all.split(',')).map(str::to_owned);
-    let counted = (0..words.number("count").unwrap_or(0)).map(|number| number.to_string());
-    let mut kinds = named.chain(counted).map(|name| RecordKind::new(&name).unwrap());
+fn parse_local_checks(words: &StoryCommand) -> SetLocalChecks {
+    let named_kinds =
+        words.get("kinds").into_iter().flat_map(|all| all.split(',')).map(str::to_owned);
+    let numbered_kinds = (0..words.number("count").unwrap_or(0)).map(|number| number.to_string());
+    let mut kinds = named_kinds.chain(numbered_kinds).map(|name| RecordKind::new(&name).unwrap());
 
     match words.noun() {
         "on" => SetLocalChecks::On(kinds.collect()),

@@ -29,7 +29,7 @@ fn lock_name(name: &str) -> LockName {
 }
 
 /// Parses `l,m by=a fence=2.0,3.0` into one lease for each lock.
-fn leases(words: &StoryCommand) -> Vec<LeaseName> {
+fn parse_leases(words: &StoryCommand) -> Vec<LeaseName> {
     let holder = HolderId::new(words.get("by").unwrap_or("a")).unwrap();
     let fences = words.get("fence").expect("missing fence=").split(',').map(parse_position);
     let locks = words.noun().split(',').map(lock_name);
@@ -54,10 +54,10 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
             acquire: RequestId(id_from_name(words.get("acquire").expect("missing acquire="))),
             asked: words.get("asked").map(parse_position),
         }),
-        "renew" => Operation::Renew(Renew { leases: leases(words) }),
-        "release" => Operation::Release(Release { lease: leases(words).remove(0) }),
+        "renew" => Operation::Renew(Renew { leases: parse_leases(words) }),
+        "release" => Operation::Release(Release { lease: parse_leases(words).remove(0) }),
         "publish" => Operation::Publish(Publish {
-            lease: leases(words).remove(0),
+            lease: parse_leases(words).remove(0),
             sealed: Bytes::from(words.get("result").unwrap_or_default().to_owned()),
             ttl,
             release: words.get("release").is_some(),
@@ -122,8 +122,8 @@ fn format_lease(held: &HeldView) -> String {
 }
 
 /// Writes the result of a lock operation. Returns `false` for other results.
-pub fn done(out: &mut String, done: &Done) -> bool {
-    match done {
+pub fn write_result(out: &mut String, write_result: &Done) -> bool {
+    match write_result {
         Done::Granted(granted) => {
             let waited = if granted.waited { ", after a wait" } else { "" };
             let fence = format_position(Position(granted.fence.0));
@@ -141,10 +141,10 @@ pub fn done(out: &mut String, done: &Done) -> bool {
     true
 }
 
-pub fn notice(out: &mut String, notice: &LeaseNotice) {
-    match notice {
-        LeaseNotice::Settled { place: waited, reply } => {
-            write!(out, "  ~ to {}: ", format_position(*waited)).unwrap();
+pub fn write_notice(out: &mut String, write_notice: &LeaseNotice) {
+    match write_notice {
+        LeaseNotice::Settled { place: queue_position, reply } => {
+            write!(out, "  ~ to {}: ", format_position(*queue_position)).unwrap();
             words::reply(out, reply);
         }
         LeaseNotice::Changed { lock, .. } => writeln!(out, "  ~ {lock} changed").unwrap(),

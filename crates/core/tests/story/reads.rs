@@ -85,13 +85,13 @@ impl<S: Store> Story<S> {
             }
             "feed" => {
                 let after = words.get("after").map_or(Position(0), words::parse_position);
-                let found = feed::entries(&self.store, &self.tenant, after, 100).unwrap();
-                found.iter().for_each(|entry| words::write_feed_entry(&mut out, entry));
-                self.coverage.record_listing("Watch", "FeedEntry", !found.is_empty());
+                let entries = feed::entries(&self.store, &self.tenant, after, 100).unwrap();
+                entries.iter().for_each(|entry| words::write_feed_entry(&mut out, entry));
+                self.coverage.record_listing("Watch", "FeedEntry", !entries.is_empty());
             }
             "suspended" => {
-                let all = feed::suspensions(&self.store, &self.tenant, None, 100).unwrap();
-                all.0.iter().for_each(|entry| words::write_feed_entry(&mut out, entry));
+                let suspensions = feed::suspensions(&self.store, &self.tenant, None, 100).unwrap();
+                suspensions.0.iter().for_each(|entry| words::write_feed_entry(&mut out, entry));
             }
             "snapshot" => self.snapshot(&mut out),
             "show-tenant" | "tenants" | "kinds" => self.read_tenants(words, &mut out),
@@ -99,10 +99,10 @@ impl<S: Store> Story<S> {
             "sealed" => {
                 // Search all rows for the seal that the rotation of this token has stored.
                 let seal = format!("seal of {}", words.noun());
-                let found = self.store.rows().iter().any(|(_, value)| {
+                let is_stored = self.store.rows().iter().any(|(_, value)| {
                     value.windows(seal.len()).any(|part| part == seal.as_bytes())
                 });
-                writeln!(out, "{}", if found { "kept" } else { "erased" }).unwrap();
+                writeln!(out, "{}", if is_stored { "kept" } else { "erased" }).unwrap();
             }
             "keys" => {
                 let keys = read::tenant_keys(&self.store, &self.tenant).unwrap().unwrap();
@@ -120,14 +120,14 @@ impl<S: Store> Story<S> {
     /// Writes the snapshot of the tenant's revocations, reading it in small parts.
     fn snapshot(&mut self, out: &mut String) {
         let mut snapshot = Snapshot::default();
-        let mut last = false;
-        while !last {
+        let mut is_last_part = false;
+        while !is_last_part {
             let store = &self.store;
             let meta = self.store.meta();
             let part = snapshot.next_part(store, meta, &self.tenant, 2).unwrap();
             part.0.iter().for_each(|entry| words::write_feed_entry(out, entry));
             self.coverage.record_listing("SnapshotRevocations", "FeedEntry", !part.0.is_empty());
-            last = part.1;
+            is_last_part = part.1;
         }
     }
 
@@ -152,9 +152,10 @@ impl<S: Store> Story<S> {
                 self.coverage.record_listing("ListTenants", "TenantViews", !views.is_empty());
             }
             _ => {
-                let known = read::tenant(store, tenant).unwrap().ok_or(Refusal::TenantUnknown);
-                self.coverage.record_read("ListRecordKinds", "RecordKinds", &known);
-                if let Err(refusal) = known {
+                let tenant_view =
+                    read::tenant(store, tenant).unwrap().ok_or(Refusal::TenantUnknown);
+                self.coverage.record_read("ListRecordKinds", "RecordKinds", &tenant_view);
+                if let Err(refusal) = tenant_view {
                     return words::refusal(out, &refusal);
                 }
                 for (kind, settings, _) in read::record_kinds(store, tenant).unwrap() {

@@ -139,7 +139,7 @@ fn parse_consume(words: &StoryCommand) -> Consume {
 }
 
 /// Parses the `code=code/c` option of a new family. The other options are those of `consume`.
-pub fn code(words: &StoryCommand) -> Option<Box<Consume>> {
+pub fn parse_code(words: &StoryCommand) -> Option<Box<Consume>> {
     let (code_kind, name) = words.get("code")?.split_once('/').expect("kind/key");
     Some(Box::new(Consume {
         kind: RecordKind::new(code_kind).unwrap(),
@@ -262,8 +262,8 @@ pub fn write_kind_settings(out: &mut String, kind: &RecordKind, settings: &Recor
     write!(out, "{kind}: {:?}", settings.on_expiry).unwrap();
     if let Some(limits) = settings.attempts {
         let per_guesser = limits.misses_per_guesser;
-        let tenant = limits.misses_per_tenant;
-        write!(out, ", {per_guesser} misses a guesser, {tenant} in all").unwrap();
+        let per_tenant = limits.misses_per_tenant;
+        write!(out, ", {per_guesser} misses a guesser, {per_tenant} in all").unwrap();
         write!(out, ", in {}", format_duration(limits.window)).unwrap();
     }
     writeln!(out).unwrap();
@@ -273,7 +273,7 @@ pub fn write_kind_settings(out: &mut String, kind: &RecordKind, settings: &Recor
 fn format_value(value: &[u8]) -> String {
     match value.len() {
         0..100 => String::from_utf8_lossy(value).into_owned(),
-        long => format!("{long} bytes"),
+        len => format!("{len} bytes"),
     }
 }
 

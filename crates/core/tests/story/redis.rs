@@ -71,12 +71,12 @@ impl<S: Store> Story<S> {
         }
 
         let mut steps = Vec::new();
-        let mut writes = false;
+        let mut has_writes = false;
         for (seed, part) in (1..).zip(line.join(" ").split(" ; ")) {
             match parse(part, seed) {
                 (Ok(step), is_write) => {
                     steps.push(step);
-                    writes |= is_write;
+                    has_writes |= is_write;
                 }
                 (Err(error), _) => return format!("{error}\n"),
             }
@@ -84,7 +84,7 @@ impl<S: Store> Story<S> {
 
         // Reads need no log entry, unless they form an atomic batch.
         let mut out = String::new();
-        if !writes && options.get("whole").is_none() {
+        if !has_writes && options.get("whole").is_none() {
             match redis::run_reads(&self.store, self.now, &self.tenant, db, &steps, false) {
                 Ok(replies) => write_replies(&mut out, &replies),
                 Err(error) => words::refusal(&mut out, &super::store::unwrap_refusal(error)),
@@ -119,10 +119,10 @@ impl<S: Store> Story<S> {
         loop {
             let page =
                 redis::page(&self.store, self.now, &self.tenant, db, cursor, rows, false).unwrap();
-            let found = page.keys.iter();
-            let named = found
+            let keys = page.keys.iter();
+            let descriptions = keys
                 .map(|(name, kind)| format!("{} ({})", String::from_utf8_lossy(name), kind.name()));
-            names.extend(named);
+            names.extend(descriptions);
 
             cursor = page.next;
             if cursor == 0 {
@@ -174,7 +174,7 @@ fn write_replies(out: &mut String, replies: &[RedisAnswer]) {
 
 /// Formats a Redis reply compactly.
 pub fn format_reply(reply: &RedisAnswer) -> String {
-    let all =
+    let format_all =
         |replies: &[RedisAnswer]| replies.iter().map(format_reply).collect::<Vec<_>>().join(" ");
     let pairs = |pairs: &[(RedisAnswer, RedisAnswer)]| {
         let pairs = pairs
@@ -192,8 +192,8 @@ pub fn format_reply(reply: &RedisAnswer) -> String {
         RedisAnswer::Text(text) if text.len() > 60 => format!("({} bytes)", text.len()),
         RedisAnswer::Text(text) => format!("{:?}", String::from_utf8_lossy(text)),
         RedisAnswer::Word(word) => word.to_string(),
-        RedisAnswer::List(replies) => format!("[{}]", all(replies)),
-        RedisAnswer::Set(replies) => format!("{{{}}}", all(replies)),
+        RedisAnswer::List(replies) => format!("[{}]", format_all(replies)),
+        RedisAnswer::Set(replies) => format!("{{{}}}", format_all(replies)),
         RedisAnswer::Map(entries) => format!("{{{}}}", pairs(entries)),
         RedisAnswer::Pairs(entries) => format!("[{}]", pairs(entries)),
         RedisAnswer::Error(error) => error.to_string(),

@@ -76,7 +76,7 @@ impl<S: Store> Story<S> {
                     "count" => MatchScope::Proposed(except(words)),
                     _ => MatchScope::Applied(words::parse_position(words.noun())),
                 };
-                let count = count(store, now, tenant, matching, scope);
+                let count = count_matches(store, now, tenant, matching, scope);
                 self.coverage.record_read("RevokeWhere", "MatchCount", &count);
 
                 match count {
@@ -92,8 +92,8 @@ impl<S: Store> Story<S> {
                 }
             }
             "revocation" => {
-                let at = words::parse_position(words.noun());
-                let view = read::revocation(store, now, tenant, at).map_err(unwrap_refusal);
+                let position = words::parse_position(words.noun());
+                let view = read::revocation(store, now, tenant, position).map_err(unwrap_refusal);
                 self.coverage.record_read("GetRevocation", "RevocationView", &view);
                 match view {
                     Ok(view) => write_view(out, &view),
@@ -103,8 +103,8 @@ impl<S: Store> Story<S> {
             _ => match read::next_revocation_sweep(store, None).unwrap() {
                 Some(due) => {
                     let crowd = if due.crowded { ", crowded" } else { "" };
-                    let at = words::format_position(due.revocation);
-                    writeln!(out, "{} {at}{crowd}", due.tenant).unwrap();
+                    let position = words::format_position(due.revocation);
+                    writeln!(out, "{} {position}{crowd}", due.tenant).unwrap();
                 }
                 None => writeln!(out, "none").unwrap(),
             },
@@ -112,7 +112,7 @@ impl<S: Store> Story<S> {
     }
 }
 
-fn count<T: ReadTables>(
+fn count_matches<T: ReadTables>(
     tables: &T,
     now: UnixMs,
     tenant: &TenantId,
@@ -158,7 +158,7 @@ pub fn done(done: &Done) -> Option<String> {
 }
 
 /// Formats an event of a predicate. Returns `None` for other events.
-pub fn event(kind: &EventKind) -> Option<String> {
+pub fn format_event(kind: &EventKind) -> Option<String> {
     match kind {
         EventKind::Predicate { .. } => Some("all that matches is revoked".to_owned()),
         EventKind::PredicateSwept { revocation, .. } => {

@@ -17,7 +17,7 @@ pub fn session(name: &str) -> SessionId {
 }
 
 /// Parses `session s subject=alice …`.
-pub fn create(words: &StoryCommand) -> CreateSession {
+pub fn parse_create(words: &StoryCommand) -> CreateSession {
     CreateSession {
         session: session(words.noun()),
         subject: SubjectId::new(words.get("subject").unwrap_or("alice")).unwrap(),
@@ -27,26 +27,26 @@ pub fn create(words: &StoryCommand) -> CreateSession {
         lifetime: words.get("lifetime").map(words::parse_duration),
         idle: words.get("idle").map(words::parse_duration),
         authenticated_at: words.get("authenticated").map(words::parse_position),
-        proof: proof(words),
+        proof: parse_proof(words),
     }
 }
 
 /// Parses `proof=pwd,otp acr=gold at=+1m`.
-fn proof(words: &StoryCommand) -> Option<Proof> {
+fn parse_proof(words: &StoryCommand) -> Option<Proof> {
     let methods = words.get("proof")?.split(',').map(Into::into).collect();
     let at = words.get("at").map(|at| T0.plus(words::parse_duration(at)));
     Some(Proof { methods, context: words.get("acr").map(Into::into), at })
 }
 
 /// Parses `touch-session s version=1 payload=…`.
-pub fn touch(words: &StoryCommand) -> TouchSession {
+pub fn parse_touch(words: &StoryCommand) -> TouchSession {
     TouchSession {
         session: session(words.noun()),
         version: words.number("version"),
         attributes: words.attributes(),
         payload: words.get("payload").map(|text| Bytes::from(text.to_owned())),
         client: words.get("client").map(|name| ClientId::new(name).unwrap()),
-        proof: proof(words),
+        proof: parse_proof(words),
     }
 }
 
@@ -88,9 +88,10 @@ impl<S: Store> Story<S> {
             "sessions" => {
                 let subject = SubjectId::new(words.noun()).unwrap();
                 let after = words.get("after").map(session);
-                let ended = words.get("ended").is_some();
+                let include_ended = words.get("ended").is_some();
                 let after = after.as_ref();
-                let page = read::sessions(store, now, tenant, &subject, after, rows_max, ended);
+                let page =
+                    read::sessions(store, now, tenant, &subject, after, rows_max, include_ended);
                 let page = page.map_err(unwrap_refusal);
                 self.coverage.record_read("ListSessions", "Page", &page);
 
@@ -134,8 +135,9 @@ fn write_session(out: &mut String, view: &SessionView) {
     }
 
     let created = words::format_position(view.created);
-    let read = words::format_position(view.authenticated_at);
-    write!(out, ", version {}, created {created}, authenticated {read}", view.version).unwrap();
+    let authenticated_at = words::format_position(view.authenticated_at);
+    write!(out, ", version {}, created {created}, authenticated {authenticated_at}", view.version)
+        .unwrap();
     let idle = words::format_time(view.idle_expires_at);
     let ends = words::format_time(view.expires_at);
     write!(out, ", idle {idle}, ends {ends}, clients {}", view.clients).unwrap();

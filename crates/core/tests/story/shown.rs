@@ -38,8 +38,8 @@ impl ReplyCoverage {
 
     /// Records the reply of a listing operation, which is never refused. An empty listing doesn't
     /// count as coverage.
-    pub fn record_listing(&mut self, operation: &str, label: &str, found: bool) {
-        if found {
+    pub fn record_listing(&mut self, operation: &str, label: &str, has_results: bool) {
+        if has_results {
             self.insert(operation, label.to_owned());
         }
     }

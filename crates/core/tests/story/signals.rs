@@ -31,12 +31,12 @@ pub fn parse_operation(words: &StoryCommand, tenant: &TenantId, now: UnixMs) -> 
 
     Some(match words.verb() {
         "issuer" => {
-            let issuer = (!is_removal).then(|| issuer(words, now));
+            let issuer = (!is_removal).then(|| parse_issuer(words, now));
             Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer, version }))
         }
         "stream" => {
             let id = StreamId::new(words.noun()).unwrap();
-            let stream = (!is_removal).then(|| stream(words));
+            let stream = (!is_removal).then(|| parse_stream(words));
             Operation::SetStream(Box::new(SetStream { tenant, id, stream, version }))
         }
         "acknowledge" => Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents {
@@ -68,7 +68,7 @@ pub fn parse_operation(words: &StoryCommand, tenant: &TenantId, now: UnixMs) -> 
     })
 }
 
-fn issuer(words: &StoryCommand, now: UnixMs) -> Issuer {
+fn parse_issuer(words: &StoryCommand, now: UnixMs) -> Issuer {
     let keys = words.get("keys").unwrap_or("k1").split(',').filter(|id| !id.is_empty());
     let key = |id: &str| SigningKey {
         id: id.into(),
@@ -84,7 +84,7 @@ fn issuer(words: &StoryCommand, now: UnixMs) -> Issuer {
     }
 }
 
-fn stream(words: &StoryCommand) -> Stream {
+fn parse_stream(words: &StoryCommand) -> Stream {
     let url = |name| words.get(name).map(Arc::from);
     let status = words.get("status").unwrap_or("enabled");
 

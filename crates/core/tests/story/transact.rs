@@ -15,26 +15,26 @@ use jeton_core::reply::*;
 use super::words::{self, StoryCommand, parse_position};
 use super::{Store, Story, id_from_name, records};
 
-fn record(text: &str) -> (RecordKind, KeyDigest) {
+fn parse_record_name(text: &str) -> (RecordKind, KeyDigest) {
     let (kind, key) = text.split_once('/').expect("kind/key");
     (RecordKind::new(kind).unwrap(), records::digest(key))
 }
 
 /// Parses one comparison, such as `absent:consent/c` or `held:l:3.0`.
-fn comparison(text: &str) -> Comparison {
+fn parse_comparison(text: &str) -> Comparison {
     let (verb, noun) = text.split_once(':').expect("a comparison has the form type:target");
     match verb {
         "absent" => {
-            let (kind, key) = record(noun);
+            let (kind, key) = parse_record_name(noun);
             Comparison::RecordAbsent { kind, key }
         }
         "exists" => {
-            let (kind, key) = record(noun);
+            let (kind, key) = parse_record_name(noun);
             Comparison::RecordExists { kind, key }
         }
         "version" => {
             let mut words = noun.split(':');
-            let (kind, key) = record(words.next().expect("a record"));
+            let (kind, key) = parse_record_name(words.next().expect("a record"));
             let version = words.next().expect("a version").parse().unwrap();
             Comparison::RecordVersion {
                 kind,
@@ -60,7 +60,7 @@ impl<S: Store> Story<S> {
         request: Option<RequestName>,
     ) -> Operation {
         let compare = words.get("if").into_iter().flat_map(|all| all.split(','));
-        let compare = compare.map(comparison).collect();
+        let compare = compare.map(parse_comparison).collect();
 
         let mut then = Vec::new();
         let mut otherwise = Vec::new();
@@ -70,7 +70,7 @@ impl<S: Store> Story<S> {
                 is_then_branch = false;
                 continue;
             }
-            let part = Part::try_from(self.operation(words, request)).unwrap();
+            let part = Part::try_from(self.build_operation(words, request)).unwrap();
             if is_then_branch { then.push(part) } else { otherwise.push(part) }
         }
 
@@ -112,16 +112,16 @@ pub fn write_result(out: &mut String, transacted: &Transacted) -> std::fmt::Resu
     }
 
     // Collect the replies of the operations, to indent them below the first line.
-    let mut inner = String::new();
+    let mut part_output = String::new();
     match &transacted.ran {
         TransactionRun::Through(replies) => {
             writeln!(out)?;
-            replies.iter().for_each(|reply| words::reply(&mut inner, reply));
+            replies.iter().for_each(|reply| words::reply(&mut part_output, reply));
         }
         TransactionRun::Stopped { operation, answer } => {
             writeln!(out, ", STOPPED by operation {operation}")?;
-            words::reply(&mut inner, answer);
+            words::reply(&mut part_output, answer);
         }
     }
-    inner.lines().try_for_each(|line| writeln!(out, "    {line}"))
+    part_output.lines().try_for_each(|line| writeln!(out, "    {line}"))
 }

@@ -109,7 +109,7 @@ impl StoryCommand {
     }
 }
 
-const UNITS: [(&str, u64); 5] =
+const DURATION_UNITS_MS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// Parses a duration such as `+5s`, `10m` or `250ms`.
@@ -117,7 +117,7 @@ pub fn parse_duration(text: &str) -> DurationMs {
     let text = text.trim_start_matches('+');
     let digits = text.trim_end_matches(char::is_alphabetic);
     let unit = &text[digits.len()..];
-    let (_, ms) = UNITS.iter().find(|(name, _)| *name == unit).expect("a unit of time");
+    let (_, ms) = DURATION_UNITS_MS.iter().find(|(name, _)| *name == unit).expect("a unit of time");
     DurationMs(digits.parse::<u64>().expect("a number") * ms)
 }
 
@@ -135,7 +135,7 @@ pub fn parse_position(text: &str) -> Position {
 pub fn format_duration(span: DurationMs) -> String {
     let mut remaining = span.0;
     let mut out = String::new();
-    for (unit, ms) in UNITS {
+    for (unit, ms) in DURATION_UNITS_MS {
         if remaining >= ms {
             write!(out, "{}{unit}", remaining / ms).unwrap();
             remaining %= ms;
@@ -218,7 +218,7 @@ fn done(out: &mut String, done: &Done) {
         Done::LevelInForce(level) => writeln!(out, "level {level} in force"),
         Done::Transacted(transacted) => super::transact::write_result(out, transacted),
         Done::KeysRan(ran) => super::redis::ran(out, ran),
-        other if super::locks::done(out, other) => Ok(()),
+        other if super::locks::write_result(out, other) => Ok(()),
         other if super::records::done(out, other) => Ok(()),
         other => writeln!(out, "{other:?}"),
     }
@@ -281,9 +281,9 @@ pub fn refusal(out: &mut String, refusal: &Refusal) {
 fn write_cause(out: &mut String, refusal: &str, by: &RevokedBy) -> std::fmt::Result {
     let reason = by.reason.as_ref().map(|text| format!(", reason {text}"));
     let cause = by.cause;
-    let at = format_position(by.position);
+    let position = format_position(by.position);
     let when = format_time(by.at);
-    writeln!(out, "{refusal} by {cause:?} at {at}, {when}{}", reason.unwrap_or_default())
+    writeln!(out, "{refusal} by {cause:?} at {position}, {when}{}", reason.unwrap_or_default())
 }
 
 /// Writes the result of an access token check.
@@ -293,20 +293,20 @@ pub fn access(out: &mut String, access: &Access) {
         Access::Denied(by) => {
             let basis = by.basis;
             let cause = by.cause;
-            let at = format_position(by.position);
-            writeln!(out, "DENIED by {basis:?}: {cause:?} at {at}, {}", format_time(by.at))
+            let position = format_position(by.position);
+            writeln!(out, "DENIED by {basis:?}: {cause:?} at {position}, {}", format_time(by.at))
         }
     }
     .unwrap();
 }
 
 pub fn write_feed_entry(out: &mut String, entry: &FeedEntry) {
-    let at = format_position(entry.position);
+    let position = format_position(entry.position);
     let until = entry.until.0.checked_sub(T0.0);
     let until = until.filter(|_| entry.until != UnixMs(u64::MAX)).map(DurationMs);
     let until =
         until.map_or("for ever".to_owned(), |span| format!("until +{}", format_duration(span)));
-    writeln!(out, "{at} {:?}, {until}", entry.changes).unwrap();
+    writeln!(out, "{position} {:?}, {until}", entry.changes).unwrap();
 }
 
 fn write_reuse(out: &mut String, reuse: &Reuse) -> std::fmt::Result {
@@ -329,7 +329,8 @@ fn write_reuse(out: &mut String, reuse: &Reuse) -> std::fmt::Result {
 pub fn event(out: &mut String, event: &Event) {
     write!(out, "  ! {} ", format_position(event.position)).unwrap();
     let kind = &event.kind;
-    let formatted = super::sessions::format_event(kind).or_else(|| super::revocations::event(kind));
+    let formatted =
+        super::sessions::format_event(kind).or_else(|| super::revocations::format_event(kind));
     if let Some(text) = formatted {
         return writeln!(out, "{text}").unwrap();
     }

@@ -44,13 +44,13 @@ impl World {
         });
 
         // Also check each combination of tenant, client and `jti` that a step can revoke.
-        let denied = (0..8).map(|bits| {
+        let jti_claims = (0..8).map(|bits| {
             let jti = Some(Jti::new(&name_from_bit("jti", bits, 1)).unwrap());
             let client = Some(ClientId::new(&name_from_bit("client", bits, 0)).unwrap());
             (bits >> 2, AccessClaims { jti, client, ..Default::default() })
         });
 
-        claims.chain(denied).map(|(tenant, claims)| self.access(tenant, claims)).collect()
+        claims.chain(jti_claims).map(|(tenant, claims)| self.access(tenant, claims)).collect()
     }
 }
 
@@ -89,12 +89,12 @@ impl StatusListChecker {
     /// claim.
     pub fn track(&mut self, world: &mut World) {
         let model = world.families.iter();
-        let new: Vec<_> = model
+        let changed_families: Vec<_> = model
             .filter(|(key, model)| self.tracked_positions.get(key) != Some(&model.issued_position))
             .map(|((tenant, family), model)| (*tenant, *family, model.clone()))
             .collect();
 
-        for (tenant, family, model) in new {
+        for (tenant, family, model) in changed_families {
             self.tracked_positions.insert((tenant, family), model.issued_position);
             let jti = Jti::new(&name_from_bit("jti", family.0[1], 1)).ok();
             for claims in [
@@ -130,8 +130,11 @@ impl StatusListChecker {
                 let access = read::check_access(&world.tables, now, &id, &query).unwrap()[0];
 
                 // The bit of an expired token may have either value.
-                let bit = list.bits()[index as usize / 8] & (1 << (index % 8)) != 0;
-                assert!(bit == (access != Access::Active) || token.until <= now, "{token:?}");
+                let is_denied_in_list = list.bits()[index as usize / 8] & (1 << (index % 8)) != 0;
+                assert!(
+                    is_denied_in_list == (access != Access::Active) || token.until <= now,
+                    "{token:?}"
+                );
             }
         }
     }

@@ -96,26 +96,31 @@ impl World {
         // Reads of each family, and checks of its access tokens, must agree with the model.
         let tenant = tenant_id(step.tenant);
         for (family, model) in self.families.range((step.tenant, FamilyId([0; 16]))..) {
-            let dead = family.0 == step.tenant && model.revoked_position.is_some();
+            let is_revoked_in_model = family.0 == step.tenant && model.revoked_position.is_some();
             let view = read::family(&self.tables, self.now, &tenant, family.1);
-            let alive = view.is_ok_and(|view| view.dead.is_none());
-            assert!(!(dead && alive), "a revoked family is active");
+            let is_active = view.is_ok_and(|view| view.dead.is_none());
+            assert!(!(is_revoked_in_model && is_active), "a revoked family is active");
 
             if family.0 == step.tenant {
                 let access = self.access(step.tenant, model.claims(Some(family.1)));
-                let seen = read::family(&self.tables, self.now, &tenant, family.1);
+                let family_view = read::family(&self.tables, self.now, &tenant, family.1);
                 // An expiry, which has position 0, doesn't invalidate the family's access tokens.
-                let revoked = |by: &RevokedBy| by.position != Position(0);
-                let ended = matches!(seen.map(|view| view.dead),
-                    Ok(Some(Refusal::Revoked(by) | Refusal::Suspended(by))) if revoked(&by));
+                let is_explicit_revocation = |by: &RevokedBy| by.position != Position(0);
+                let is_revoked_or_suspended = matches!(family_view.map(|view| view.dead),
+                    Ok(Some(Refusal::Revoked(by) | Refusal::Suspended(by)))
+                        if is_explicit_revocation(&by));
 
                 let is_reauthentication =
                     |by: Denied| by.cause == RevocationCause::Reauthentication;
                 let needs_reauthentication =
                     matches!(access, Access::Denied(by) if is_reauthentication(by));
-                let is_consistent = access == Access::Active || !alive || needs_reauthentication;
+                let is_consistent =
+                    access == Access::Active || !is_active || needs_reauthentication;
                 assert!(is_consistent, "an active family's token is denied: {access:?}");
-                assert!(!ended || access != Access::Active, "a revoked token is active");
+                assert!(
+                    !is_revoked_or_suspended || access != Access::Active,
+                    "a revoked token is active"
+                );
             }
         }
         self.check_sessions(step, command, reply);
@@ -123,16 +128,16 @@ impl World {
 
     /// Marks the matching families and sessions that began before `position` as revoked in the
     /// model.
-    fn apply_cutoff(&mut self, tenant: u8, operation: &Criteria, position: Position) {
+    fn apply_cutoff(&mut self, tenant: u8, criteria: &Criteria, position: Position) {
         for ((_, _), model) in self.families.iter_mut().filter(|((owner, _), _)| *owner == tenant) {
             let (subject, client, device) = &model.roots;
-            let is_match = operation.subject.as_ref().is_none_or(|name| name.as_str() == subject)
-                && operation.client.as_ref().is_none_or(|name| name.as_str() == client)
-                && operation
+            let is_match = criteria.subject.as_ref().is_none_or(|name| name.as_str() == subject)
+                && criteria.client.as_ref().is_none_or(|name| name.as_str() == client)
+                && criteria
                     .device
                     .as_ref()
                     .is_none_or(|name| Some(name.as_str()) == device.as_deref())
-                && operation
+                && criteria
                     .session
                     .as_ref()
                     .is_none_or(|name| model.session.as_ref() == Some(name));
@@ -141,6 +146,6 @@ impl World {
             }
         }
 
-        self.apply_cutoff_to_sessions(tenant, operation, position);
+        self.apply_cutoff_to_sessions(tenant, criteria, position);
     }
 }

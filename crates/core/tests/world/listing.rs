@@ -17,16 +17,16 @@ pub(super) fn cap(step: &Step) -> Option<FamilyCap> {
 impl World {
     /// Lists all matching families in pages of `rows_max`.
     pub fn list_families(&self, tenant: u8, query: &FamilyQuery, rows_max: usize) -> Vec<FamilyId> {
-        let mut after = None;
-        let mut all = Vec::new();
+        let mut cursor = None;
+        let mut family_ids = Vec::new();
         loop {
             let tenant = tenant_id(tenant);
-            let slice = read::families(&self.tables, self.now, &tenant, query, after, rows_max);
+            let slice = read::families(&self.tables, self.now, &tenant, query, cursor, rows_max);
             let slice = slice.unwrap();
-            all.extend(slice.families.iter().map(|view| view.family));
-            after = slice.next;
-            if after.is_none() {
-                return all;
+            family_ids.extend(slice.families.iter().map(|view| view.family));
+            cursor = slice.next;
+            if cursor.is_none() {
+                return family_ids;
             }
         }
     }
@@ -52,15 +52,15 @@ impl World {
                     grant: None,
                 };
 
-                let all = self.list_families(tenant, &query, 64);
+                let family_ids = self.list_families(tenant, &query, 64);
                 for rows_max in [1, 2] {
                     assert_eq!(
                         self.list_families(tenant, &query, rows_max),
-                        all,
+                        family_ids,
                         "the listing depends on the page size"
                     );
                 }
-                listings.push(all);
+                listings.push(family_ids);
             }
         }
         listings
@@ -76,20 +76,20 @@ impl World {
 
                 let keys = self.families.keys().filter(|key| key.0 == tenant);
                 let known = keys.map(|(_, family)| *family);
-                let mut alive: Vec<_> = known
+                let mut active_views: Vec<_> = known
                     .filter_map(|family| {
                         let view = read::family(&self.tables, self.now, &tenant_id(tenant), family);
                         view.ok().filter(|view| view.dead.is_none())
                     })
                     .filter(|view| view.subject == subject && view.client == client)
                     .collect();
-                alive.sort_by_key(|view| view.created);
-                let alive: Vec<_> = alive.into_iter().map(|view| view.family).collect();
+                active_views.sort_by_key(|view| view.created);
+                let active_ids: Vec<_> = active_views.into_iter().map(|view| view.family).collect();
 
                 let subject = Some(subject);
                 let client = Some(client);
                 let query = FamilyQuery { subject, client, ..FamilyQuery::default() };
-                assert_eq!(self.list_families(tenant, &query, 2), alive);
+                assert_eq!(self.list_families(tenant, &query, 2), active_ids);
             }
         }
     }
@@ -107,7 +107,11 @@ impl World {
         let client = Some(command.client.clone()).filter(|_| cap.scope == CapScope::SubjectClient);
         let subject = Some(command.subject.clone());
         let query = FamilyQuery { subject, client, ..FamilyQuery::default() };
-        let live = self.list_families(tenant, &query, 64).len();
-        assert!(live <= cap.max as usize, "{live} families exceed the cap of {}", cap.max);
+        let active_count = self.list_families(tenant, &query, 64).len();
+        assert!(
+            active_count <= cap.max as usize,
+            "{active_count} families exceed the cap of {}",
+            cap.max
+        );
     }
 }

@@ -192,8 +192,8 @@ impl World {
             }),
             Action::Withdraw => {
                 let index = usize::from(step.selector) % self.locks.requests.len().max(1);
-                let known = self.locks.requests.get(index).cloned();
-                let (lock, acquire) = known.unwrap_or((lock, RequestId([7; 16])));
+                let past_request = self.locks.requests.get(index).cloned();
+                let (lock, acquire) = past_request.unwrap_or((lock, RequestId([7; 16])));
                 Operation::Withdraw(Withdraw { lock, acquire, asked: None })
             }
             _ => Operation::ExpireLeases(Sweep { rows_max: u32::from(step.selector) }),

@@ -166,8 +166,8 @@ impl World {
             (Operation::Consume(operation), Ok(Done::Consumed(consumed))) => {
                 let key = (tenant, operation.kind.clone(), operation.key);
                 let model = self.records.records.entry(key).or_default();
-                let first = model.consumed_values.insert(consumed.value.clone());
-                assert_eq!(first, is_new, "only a retry may return a consumed value again");
+                let is_first_use = model.consumed_values.insert(consumed.value.clone());
+                assert_eq!(is_first_use, is_new, "only a retry may return a consumed value again");
             }
             (Operation::SeenOnce(operation), Ok(Done::Fresh)) if is_new => {
                 // Mix in the digit of `kind0` or `kind1`, because each kind has its own proofs.

@@ -142,28 +142,28 @@ impl World {
         let id = tenant_id(tenant);
         for ((_, session), model) in self.sessions.by_id.iter().filter(|(key, _)| key.0 == tenant) {
             let view = read::session(&self.tables, self.now, &id, session);
-            let alive = view.is_ok_and(|view| view.dead.is_none());
+            let is_active = view.is_ok_and(|view| view.dead.is_none());
             let subject = Some(model.subject.as_str());
             let is_revoked = model.is_revoked;
             let suspended = self.is_suspended(tenant, subject, None, None);
             assert!(
-                !(alive && (is_revoked || suspended)),
+                !(is_active && (is_revoked || suspended)),
                 "an ended or suspended session is active"
             );
         }
 
         for ((_, family), model) in self.families.iter().filter(|(key, _)| key.0 == tenant) {
             let view = read::family(&self.tables, self.now, &id, *family);
-            let alive = view.is_ok_and(|view| view.dead.is_none());
+            let is_active = view.is_ok_and(|view| view.dead.is_none());
             assert!(
-                !(alive && self.is_family_suspended(tenant, *family, model)),
+                !(is_active && self.is_family_suspended(tenant, *family, model)),
                 "a suspended family is active"
             );
 
             let Some(session) = &model.session else { continue };
             let view = read::session(&self.tables, self.now, &id, session);
-            let bound = view.is_ok_and(|view| view.dead.is_none());
-            assert!(!alive || bound, "a family outlived its session");
+            let is_session_active = view.is_ok_and(|view| view.dead.is_none());
+            assert!(!is_active || is_session_active, "a family outlived its session");
         }
     }
 
@@ -221,8 +221,9 @@ impl World {
     fn reauthenticate(&mut self, tenant: u8, subject: &str, position: Position) {
         self.revoke_sessions(tenant, position, |model| model.subject == subject);
         for ((tenant_number, _), model) in &mut self.families {
-            let older = model.authenticated_at.is_some_and(|read| read < position);
-            if *tenant_number == tenant && model.roots.0 == subject && older {
+            let predates_revocation =
+                model.authenticated_at.is_some_and(|authenticated_at| authenticated_at < position);
+            if *tenant_number == tenant && model.roots.0 == subject && predates_revocation {
                 model.revoked_position = model.revoked_position.or(Some(position));
             }
         }
@@ -252,17 +253,17 @@ impl World {
     pub(super) fn apply_cutoff_to_sessions(
         &mut self,
         tenant: u8,
-        operation: &Criteria,
+        criteria: &Criteria,
         position: Position,
     ) {
         // The model applies a cutoff that names a client or a session only to families.
-        if operation.client.is_some() || operation.session.is_some() {
+        if criteria.client.is_some() || criteria.session.is_some() {
             return;
         }
 
         self.revoke_sessions(tenant, position, |model| {
-            operation.subject.as_ref().is_none_or(|name| name.as_str() == model.subject)
-                && operation
+            criteria.subject.as_ref().is_none_or(|name| name.as_str() == model.subject)
+                && criteria
                     .device
                     .as_ref()
                     .is_none_or(|name| Some(name.as_str()) == model.device.as_deref())
@@ -283,23 +284,23 @@ impl World {
 
         for subject in ["subject0", "subject1"] {
             let subject = SubjectId::new(subject).unwrap();
-            let mut after = None;
-            for ended in [false, true] {
+            let mut cursor = None;
+            for include_ended in [false, true] {
                 loop {
                     let page = read::sessions(
                         &self.tables,
                         self.now,
                         &tenant_id(0),
                         &subject,
-                        after.as_ref(),
+                        cursor.as_ref(),
                         1,
-                        ended,
+                        include_ended,
                     );
                     let page = page.unwrap();
                     assert!(page.rows.len() <= 1, "the page exceeds the requested size");
                     results.push(format!("{page:?}"));
-                    after = page.next;
-                    if after.is_none() {
+                    cursor = page.next;
+                    if cursor.is_none() {
                         break;
                     }
                 }

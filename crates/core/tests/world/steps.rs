@@ -32,24 +32,24 @@ pub struct Step {
 /// The kind of operation that a step performs.
 #[derive(Debug, Clone, Copy)]
 pub enum Action {
-    Tenant,
-    Settings,
-    Key,
-    Compromise,
+    CreateTenant,
+    SetTenant,
+    RotateTenantKey,
+    MarkKeyCompromised,
     Create,
     Rotate,
     Touch,
     Update,
     Revoke,
     RevokeToken,
-    Cut,
+    RevokeWhere,
     Acquire,
     Renew,
     Release,
     Publish,
     Withdraw,
     ExpireLeases,
-    Deny,
+    RevokeAccessToken,
     Session(SessionAction),
     /// An operation on records. `World::record_operation` interprets the number.
     Record(u8),
@@ -59,7 +59,7 @@ impl Step {
     /// Returns whether the step has the same effect on native and opaque tokens. Opaque tokens have
     /// no key that could be compromised.
     pub fn applies_to_both_token_kinds(&self) -> bool {
-        !matches!(self.action, Action::Compromise)
+        !matches!(self.action, Action::MarkKeyCompromised)
     }
 
     /// Returns a step that creates the first family of the first tenant, without delays or retries.
@@ -94,17 +94,17 @@ fn delay_ms() -> impl Strategy<Value = u64> {
 
 fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        1 => Just(Action::Tenant),
-        1 => Just(Action::Settings),
-        1 => Just(Action::Key),
-        1 => Just(Action::Compromise),
+        1 => Just(Action::CreateTenant),
+        1 => Just(Action::SetTenant),
+        1 => Just(Action::RotateTenantKey),
+        1 => Just(Action::MarkKeyCompromised),
         9 => Just(Action::Create),
         60 => Just(Action::Rotate),
         3 => Just(Action::Touch),
         3 => Just(Action::Update),
         1 => Just(Action::Revoke),
         1 => Just(Action::RevokeToken),
-        1 => Just(Action::Cut),
+        1 => Just(Action::RevokeWhere),
         4 => lock_action(),
         2 => records::record_action(),
     ]
@@ -141,7 +141,7 @@ pub fn lock_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
 pub fn record_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     let action = prop_oneof![
         12 => records::record_action(),
-        1 => Just(Action::Cut),
+        1 => Just(Action::RevokeWhere),
         1 => Just(Action::Create),
         1 => Just(Action::Session(SessionAction::Create)),
         1 => Just(Action::Session(SessionAction::Suspend)),

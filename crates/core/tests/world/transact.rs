@@ -71,10 +71,10 @@ impl World {
 
     /// Applies commands in one entry, and returns their replies and events.
     pub fn apply(&mut self, commands: Vec<Arc<Command>>) -> (Vec<Reply>, Vec<Event>) {
-        let replies = self.output.replies.len();
-        let events = self.output.events.len();
+        let first_reply = self.output.replies.len();
+        let first_event = self.output.events.len();
         self.apply_entry(commands);
-        (self.output.replies[replies..].to_vec(), self.output.events[events..].to_vec())
+        (self.output.replies[first_reply..].to_vec(), self.output.events[first_event..].to_vec())
     }
 
     /// Converts a part of a transaction to a standalone command with the transaction's request id.

@@ -87,21 +87,21 @@ impl Disk {
 
     /// Unmounts the disk, and retries while it is busy. Succeeds if the disk is not mounted.
     fn unmount(&self) -> Result<(), ToolError> {
-        let mut tries = 0;
+        let mut retries = 0;
         while let Err(error) = run("umount", &[&self.mount_point], "") {
             match error.to_string() {
                 message if message.contains("not mounted") => break,
-                _ if tries == UNMOUNT_RETRIES => return Err(error),
+                _ if retries == UNMOUNT_RETRIES => return Err(error),
                 _ => {}
             }
-            tries += 1;
+            retries += 1;
             std::thread::sleep(UNMOUNT_RETRY_DELAY);
         }
         Ok(())
     }
 
     /// Creates or truncates a file in the root of the disk.
-    fn open(&self, name: &str) -> Result<File> {
+    fn create_file(&self, name: &str) -> Result<File> {
         let path = self.mount_point.join(name);
         let file = OpenOptions::new().create(true).truncate(true).write(true).open(&path);
         file.with_context(|| format!("can't open {}", path.display()))
@@ -131,15 +131,15 @@ impl Disk {
 
     /// Fills the disk until no block is free.
     pub fn fill(&self) -> Result<()> {
-        let file = self.open("ballast")?;
+        let file = self.create_file("ballast")?;
 
         // Grow a ballast file, and halve the allocation size whenever it no longer fits.
-        let mut bytes = 0;
-        let mut step = DISK_BYTES;
-        while step >= BLOCK_BYTES {
-            match fallocate(&file, FallocateFlags::empty(), bytes, step) {
-                Ok(()) => bytes += step,
-                Err(Errno::NOSPC) => step /= 2,
+        let mut allocated_bytes = 0;
+        let mut chunk_bytes = DISK_BYTES;
+        while chunk_bytes >= BLOCK_BYTES {
+            match fallocate(&file, FallocateFlags::empty(), allocated_bytes, chunk_bytes) {
+                Ok(()) => allocated_bytes += chunk_bytes,
+                Err(Errno::NOSPC) => chunk_bytes /= 2,
                 Err(error) => {
                     return Err(ToolError::new(&format!("can't fill a disk: {error}")).into());
                 }
@@ -151,7 +151,7 @@ impl Disk {
     /// Frees the space that `fill` has allocated, by truncating the ballast file. The truncation is
     /// fsynced, because a later power cut could otherwise undo it and leave the disk full.
     pub fn free_space(&self) -> Result<()> {
-        self.open("ballast")?.sync_all().context("can't fsync the truncated ballast file")
+        self.create_file("ballast")?.sync_all().context("can't fsync the truncated ballast file")
     }
 
     /// Stalls the disk repeatedly, for 2.4 s in total. Calls to fsync block during a stall.

@@ -45,11 +45,11 @@ impl Evidence<'_> {
     /// Writes the evidence into `destination`, and copies the nodes' logs there from `run_dir`.
     /// Returns the path of `destination`, which is no longer removed automatically. The nodes'
     /// disks may hold gigabytes, so they are not copied.
-    pub fn save_to(&self, destination: Scratch, run: &Path, nodes: &[&str]) -> Result<PathBuf> {
+    pub fn save_to(&self, destination: Scratch, run_dir: &Path, nodes: &[&str]) -> Result<PathBuf> {
         self.write(destination.path())?;
 
         for node in nodes {
-            let from = run.join(node);
+            let from = run_dir.join(node);
             let to = destination.path().join(node);
             let copied = std::fs::create_dir(&to)
                 .and_then(|()| std::fs::copy(from.join("log"), to.join("log")));

@@ -55,12 +55,12 @@ pub(super) struct InjectedFault {
     /// The affected nodes.
     pub nodes: Vec<usize>,
     /// A description of what was observed, which shows that the fault worked.
-    pub proof: String,
+    pub observed_effect: String,
 }
 
 impl InjectedFault {
     fn new(nodes: Vec<usize>, proof: impl Into<String>) -> Self {
-        Self { times: 1, nodes, proof: proof.into() }
+        Self { times: 1, nodes, observed_effect: proof.into() }
     }
 }
 
@@ -114,11 +114,14 @@ impl Injector<'_> {
         sleep(SIGSTOP_DELAY).await;
 
         // Verify the pause: the nodes must use no CPU time.
-        let before = cluster.cpu_times(&nodes);
+        let cpu_times_before = cluster.cpu_times(&nodes);
         let paused_ms = self.sleep_random(200..3_000).await;
-        ensure!(cluster.cpu_times(&nodes) == before, ToolError::new("a paused node used CPU time"));
+        ensure!(
+            cluster.cpu_times(&nodes) == cpu_times_before,
+            ToolError::new("a paused node used CPU time")
+        );
 
-        self.recorder.gap_start();
+        self.recorder.start_gap_measurement();
         for node in &nodes {
             cluster.process(*node).thaw()?;
         }
@@ -178,9 +181,12 @@ impl Injector<'_> {
 
         self.sleep_random(200..2_000).await;
         cluster.set_clock(node, 0)?;
-        self.recorder.gap_start();
+        self.recorder.start_gap_measurement();
         self.wait_all_ready(cluster).await?;
-        Ok(InjectedFault::new(vec![node], format!("the leader measured a skew of {observed_skew} ms")))
+        Ok(InjectedFault::new(
+            vec![node],
+            format!("the leader measured a skew of {observed_skew} ms"),
+        ))
     }
 
     /// Kills a node, and replaces it with a new member that starts without data.
@@ -190,10 +196,10 @@ impl Injector<'_> {
         cluster.kill(node).await?;
         self.sleep_random(100..1_000).await;
 
-        self.recorder.gap_start();
-        let new = cluster.replace(node, id).await?;
-        ensure!(new != id, "member {id} was replaced by a member with the same id");
-        Ok(InjectedFault::new(vec![node], format!("member {id} is now member {new}")))
+        self.recorder.start_gap_measurement();
+        let new_id = cluster.replace(node, id).await?;
+        ensure!(new_id != id, "member {id} was replaced by a member with the same id");
+        Ok(InjectedFault::new(vec![node], format!("member {id} is now member {new_id}")))
     }
 
     /// Corrupts the files of a stopped node by flipping one bit at a time, and checks that `jeton
@@ -202,30 +208,30 @@ impl Injector<'_> {
     async fn flip_bit(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let node = self.choose_node(cluster);
         let id = fetch_node_id(cluster, node).await?;
-        let data = cluster.data_dir(node);
+        let data_dir = cluster.data_dir(node);
         cluster.kill(node).await?;
 
         // A flip counts as detected if it changes the report of `jeton inspect`.
-        let baseline = inspect(self.binary, &data).await?;
-        let mut bits = 0;
+        let baseline = inspect(self.binary, &data_dir).await?;
+        let mut flip_count = 0;
         let mut is_reported = true;
-        let flipped = loop {
-            let flipped = FileBit::choose(&data, &mut self.rng)?;
-            flipped.flip()?;
-            bits += 1;
-            is_reported &= inspect(self.binary, &data).await? != baseline;
-            if bits == BIT_FLIP_COUNT || !is_reported {
-                break flipped;
+        let flipped_bit = loop {
+            let flipped_bit = FileBit::choose(&data_dir, &mut self.rng)?;
+            flipped_bit.flip()?;
+            flip_count += 1;
+            is_reported &= inspect(self.binary, &data_dir).await? != baseline;
+            if flip_count == BIT_FLIP_COUNT || !is_reported {
+                break flipped_bit;
             }
             // Restore the bit.
-            flipped.flip()?;
+            flipped_bit.flip()?;
         };
 
-        let location = flipped.to_string();
-        self.recorder.gap_start();
+        let location = flipped_bit.to_string();
+        self.recorder.start_gap_measurement();
         cluster.restart(node)?;
-        let started = cluster.wait_node_ready(node, Instant::now() + RECOVERY_TIMEOUT).await;
-        let outcome = match started {
+        let start_result = cluster.wait_node_ready(node, Instant::now() + RECOVERY_TIMEOUT).await;
+        let outcome = match start_result {
             Ok(()) => "repaired itself",
             Err(_) if !cluster.process(node).is_running() => {
                 let log = cluster.process(node).log_tail(LOG_TAIL_LINES);
@@ -237,14 +243,14 @@ impl Injector<'_> {
         };
 
         ensure!(is_reported, "a flipped bit was not reported: {location}; the node {outcome}");
-        let proof = format!("{bits} bits, all reported; with {location}, it {outcome}");
-        Ok(InjectedFault { times: bits, ..InjectedFault::new(vec![node], proof) })
+        let proof = format!("{flip_count} bits, all reported; with {location}, it {outcome}");
+        Ok(InjectedFault { times: flip_count, ..InjectedFault::new(vec![node], proof) })
     }
 
     async fn upgrade(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let node = self.outdated_nodes.pop_first().context("all nodes are upgraded")?;
         cluster.stop(node, RECOVERY_TIMEOUT).await?;
-        self.recorder.gap_start();
+        self.recorder.start_gap_measurement();
         cluster.upgrade(node, self.binary)?;
         cluster.wait_node_ready(node, Instant::now() + RECOVERY_TIMEOUT).await?;
 
@@ -284,25 +290,25 @@ impl Injector<'_> {
                 _ => {
                     // Cut a single link. One end must be the leader, because two followers may
                     // exchange no packets, and the fault would then have no effect.
-                    let next = if target == leader { (target + 1) % count } else { leader };
+                    let peer = if target == leader { (target + 1) % count } else { leader };
                     let is_pair =
-                        move |a, b| (a == target && b == next) || (a == next && b == target);
+                        move |a, b| (a == target && b == peer) || (a == peer && b == target);
                     ("without its neighbour", Box::new(is_pair))
                 }
             };
 
-        let before = network.lost_packet_count()?;
+        let lost_before = network.lost_packet_count()?;
         network.cut(is_cut)?;
         self.sleep_random(500..4_000).await;
-        let lost = network.lost_packet_count()? - before;
+        let lost_packets = network.lost_packet_count()? - lost_before;
 
         // Heal the partition.
         network.cut(|_, _| false)?;
-        self.recorder.gap_start();
+        self.recorder.start_gap_measurement();
 
-        ensure!(lost > 0, ToolError::new("no packet was lost on cut links"));
+        ensure!(lost_packets > 0, ToolError::new("no packet was lost on cut links"));
         self.wait_all_ready(cluster).await?;
-        Ok(InjectedFault::new(vec![target], format!("{shape}: {lost} packets lost")))
+        Ok(InjectedFault::new(vec![target], format!("{shape}: {lost_packets} packets lost")))
     }
 
     async fn fill_disks(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
@@ -315,18 +321,15 @@ impl Injector<'_> {
         for node in &nodes {
             self.resources.disks[*node].free_space()?;
         }
-        self.recorder.gap_start();
+        self.recorder.start_gap_measurement();
         self.wait_all_ready(cluster).await?;
-        Ok(InjectedFault::new(
-            nodes,
-            format!("completely full for {full_ms} ms"),
-        ))
+        Ok(InjectedFault::new(nodes, format!("completely full for {full_ms} ms")))
     }
 
     async fn slow_disk(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let node = self.choose_node(cluster);
         self.resources.disks[node].stall().await?;
-        self.recorder.gap_start();
+        self.recorder.start_gap_measurement();
         self.wait_all_ready(cluster).await?;
         Ok(InjectedFault::new(vec![node], "frozen 8 times for 300 ms"))
     }
@@ -372,14 +375,14 @@ impl Injector<'_> {
 
     /// Sleeps for a random number of milliseconds in the range, and returns that number.
     async fn sleep_random(&mut self, milliseconds: std::ops::Range<u64>) -> u64 {
-        let time = self.rng.random_range(milliseconds);
-        sleep(Duration::from_millis(time)).await;
-        time
+        let delay_ms = self.rng.random_range(milliseconds);
+        sleep(Duration::from_millis(delay_ms)).await;
+        delay_ms
     }
 
     /// Restarts killed nodes and waits until all nodes are ready.
     async fn restart(&self, cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
-        self.recorder.gap_start();
+        self.recorder.start_gap_measurement();
         for node in nodes {
             cluster.restart(*node)?;
         }
@@ -397,9 +400,9 @@ impl Injector<'_> {
 
     /// Waits until one more rotation has succeeded.
     async fn wait_for_write(&self) -> Result<()> {
-        let before = self.recorder.totals().rotated;
+        let rotations_before = self.recorder.totals().rotated;
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
-        while self.recorder.totals().rotated == before {
+        while self.recorder.totals().rotated == rotations_before {
             ensure!(Instant::now() < deadline, "no write succeeded for {RECOVERY_TIMEOUT:?}");
             sleep(STATUS_POLL_INTERVAL).await;
         }
@@ -419,7 +422,7 @@ impl Injector<'_> {
                 bail!("{name} exited unexpectedly:\n{}", process.log_tail(LOG_TAIL_LINES));
             }
         }
-        Ok(self.recorder.gap_end())
+        Ok(self.recorder.stop_gap_measurement())
     }
 }
 
@@ -444,9 +447,9 @@ async fn fetch_node_id(cluster: &Cluster, node: usize) -> Result<u64> {
 }
 
 /// Runs `jeton inspect` on a data directory, and returns the problems and notes in its report.
-async fn inspect(binary: &Path, data: &Path) -> Result<Vec<Value>> {
+async fn inspect(binary: &Path, data_dir: &Path) -> Result<Vec<Value>> {
     let mut command = tokio::process::Command::new(binary);
-    let output = command.arg("inspect").arg(data).args(["-o", "json"]).output().await?;
+    let output = command.arg("inspect").arg(data_dir).args(["-o", "json"]).output().await?;
 
     let Ok(report) = serde_json::from_slice::<Value>(&output.stdout) else {
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -475,9 +478,10 @@ impl FileBit {
     /// Chooses a random bit in data that the node reads at its next start. Skips zero bytes, which
     /// may be free space, as well as temporary files and state files that the newest base file
     /// supersedes.
-    fn choose(data: &Path, rng: &mut StdRng) -> Result<Self> {
+    fn choose(data_dir: &Path, rng: &mut StdRng) -> Result<Self> {
         let list = |part: &str| -> Result<Vec<PathBuf>> {
-            let entries = std::fs::read_dir(data.join(part)).context("can't list a directory")?;
+            let entries =
+                std::fs::read_dir(data_dir.join(part)).context("can't list a directory")?;
             let paths = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
             Ok(paths.into_iter().filter(|path| path.extension() != Some("tmp".as_ref())).collect())
         };
@@ -486,15 +490,16 @@ impl FileBit {
         // digits, so it can be compared as a string.
         let name = |path: &PathBuf| Some(path.file_name()?.to_str()?.to_owned());
         let index = |path: &PathBuf| Some(name(path)?.split_once('-')?.1.to_owned());
-        let state = list("state")?;
+        let state_files = list("state")?;
         let is_base = |path: &&PathBuf| name(path).is_some_and(|name| name.starts_with("base-"));
-        let newest = state.iter().filter(is_base).max().cloned();
-        let base = newest.as_ref().and_then(index);
+        let newest_base = state_files.iter().filter(is_base).max().cloned();
+        let base_index = newest_base.as_ref().and_then(index);
 
-        let mut files = vec![data.join("STAMP")];
+        let mut files = vec![data_dir.join("STAMP")];
         files.extend(list("log")?);
-        files.extend(state.into_iter().filter(|path| {
-            Some(path) == newest.as_ref() || index(path).is_none_or(|index| Some(index) > base)
+        files.extend(state_files.into_iter().filter(|path| {
+            Some(path) == newest_base.as_ref()
+                || index(path).is_none_or(|index| Some(index) > base_index)
         }));
         // Skip sled's directory, which a node discards without reading after it was killed.
         files.retain(|path| !path.is_dir());
@@ -510,7 +515,7 @@ impl FileBit {
                 return Ok(Self { file, offset: offset as u64, mask: 1 << rng.random_range(0..8) });
             }
         }
-        bail!("{} has no data", data.display())
+        bail!("{} has no data", data_dir.display())
     }
 
     /// Flips the bit. A second call restores it.

@@ -86,16 +86,16 @@ impl Network {
             let mac = mac_address(node);
             let addr = address(node);
             let netns = namespace.display();
-            let outside = format!(
+            let switch_commands = format!(
                 "link add {port} type veth peer name eth0 netns {netns}\n\
                  link set {port} master switch up\n"
             );
-            run_ip(None, &outside)?;
+            run_ip(None, &switch_commands)?;
 
-            let inside = format!(
+            let node_commands = format!(
                 "link set lo up\nlink set eth0 address {mac} up\naddress add {addr}/24 dev eth0\n"
             );
-            run_ip(Some(&namespace), &inside)?;
+            run_ip(Some(&namespace), &node_commands)?;
         }
 
         // Start with all links intact.
@@ -125,13 +125,13 @@ impl Network {
     /// Returns the number of packets lost on cut links so far.
     pub fn lost_packet_count(&self) -> Result<u64> {
         let text = std::fs::read_to_string("/proc/net/snmp").context("can't read counters")?;
-        lost_packets(&text).context("unexpected format of /proc/net/snmp")
+        parse_lost_packets(&text).context("unexpected format of /proc/net/snmp")
     }
 }
 
 /// Parses the counter `InAddrErrors` from `/proc/net/snmp`. It counts the packets that were dropped
 /// because they were addressed to another host.
-fn lost_packets(snmp: &str) -> Option<u64> {
+fn parse_lost_packets(snmp: &str) -> Option<u64> {
     let mut lines = snmp.lines().filter_map(|line| line.strip_prefix("Ip: "));
     let column = lines.next()?.split(' ').position(|name| name == "InAddrErrors")?;
     lines.next()?.split(' ').nth(column)?.parse().ok()
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn lost_packet_count_is_parsed_from_snmp_counters() {
         let text = "Ip: Forwarding InHdrErrors InAddrErrors\nIp: 2 0 17\nIcmp: InMsgs\nIcmp: 3\n";
-        assert_eq!(lost_packets(text), Some(17));
-        assert_eq!(lost_packets("Icmp: 3\n"), None);
+        assert_eq!(parse_lost_packets(text), Some(17));
+        assert_eq!(parse_lost_packets("Icmp: 3\n"), None);
     }
 }

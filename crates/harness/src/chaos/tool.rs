@@ -27,20 +27,20 @@ pub(super) type Argument<'a> = &'a dyn AsRef<OsStr>;
 
 /// Runs a tool with `input` on its standard input. Fails unless the tool exits successfully.
 pub(super) fn run(tool: &str, arguments: &[Argument<'_>], input: &str) -> Result<(), ToolError> {
-    let failed = |reason: String| ToolError(format!("{tool}: {reason}"));
+    let tool_error = |reason: String| ToolError(format!("{tool}: {reason}"));
     let mut command = Command::new(tool);
     command.args(arguments).env("LC_ALL", "C");
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
 
-    let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
+    let mut child = command.spawn().map_err(|error| tool_error(error.to_string()))?;
     if let Some(mut stdin) = child.stdin.take() {
         // Ignore a write error. It means that the tool has exited, and its stderr gives the reason.
         let _ = stdin.write_all(input.as_bytes());
     }
 
-    let output = child.wait_with_output().map_err(|error| failed(error.to_string()))?;
+    let output = child.wait_with_output().map_err(|error| tool_error(error.to_string()))?;
     if output.status.success() {
         return Ok(());
     }
-    Err(failed(format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim())))
+    Err(tool_error(format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim())))
 }

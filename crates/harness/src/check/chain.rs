@@ -12,7 +12,9 @@ use crate::history::{ObservedRotation, Successor};
 pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     let mut successors: BTreeMap<Generation, Successor> = BTreeMap::new();
     let mut winners: BTreeMap<Generation, u32> = BTreeMap::new();
-    let mut add = |at, rule, detail| report.violations.push(trace.violation_at(at, rule, detail));
+    let mut add_violation = |at_generation, rule, detail| {
+        report.violations.push(trace.violation_at(at_generation, rule, detail))
+    };
 
     for rotation in &trace.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
@@ -22,38 +24,37 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
 
         let presented = rotation.presented.0;
         let generation = successor.generation.0;
-        let at = successor.position;
+        let position = successor.position;
         if successor.generation != rotation.presented.next() {
-            let detail =
-                format!("generation {presented} was rotated to generation {generation}");
-            add(rotation.presented, Rule::WrongAnswer, detail);
+            let detail = format!("generation {presented} was rotated to generation {generation}");
+            add_violation(rotation.presented, Rule::WrongAnswer, detail);
         }
 
         // Every response must agree with the first one that returned this generation.
         let first = *successors.entry(successor.generation).or_insert(*successor);
         if first.digest != successor.digest || first.position != successor.position {
             let detail = format!(
-                "two tokens of generation {generation}, made at {} and {at}",
+                "two tokens of generation {generation}, made at {} and {position}",
                 first.position
             );
-            add(rotation.presented, Rule::DoubleSuccessor, detail);
+            add_violation(rotation.presented, Rule::DoubleSuccessor, detail);
         }
     }
 
     // Only one caller may get `Rotated` for a token. The others must get a replay.
     for (Generation(generation), winners) in winners.into_iter().filter(|(_, count)| *count > 1) {
         let detail = format!("{winners} callers each won the rotation of generation {generation}");
-        add(Generation(generation), Rule::DoubleSuccessor, detail);
+        add_violation(Generation(generation), Rule::DoubleSuccessor, detail);
     }
 
     // Each generation must have been created after its predecessor.
-    let mut before: Position = trace.creation.position;
+    let mut previous: Position = trace.creation.position;
     for (Generation(generation), Successor { position, .. }) in successors {
-        if position <= before {
+        if position <= previous {
             let detail =
-                format!("generation {generation} was made at {position}, not after {before}");
-            add(Generation(generation), Rule::WrongAnswer, detail);
+                format!("generation {generation} was made at {position}, not after {previous}");
+            add_violation(Generation(generation), Rule::WrongAnswer, detail);
         }
-        before = position;
+        previous = position;
     }
 }

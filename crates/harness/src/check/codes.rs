@@ -31,14 +31,16 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
 /// Checks that each attempt to redeem a code got a response that is allowed for its caller.
 fn check_responses(history: &History, code: &CodeHistory, report: &mut CheckReport) {
     for redemption in &code.redemptions {
-        let by = redemption.by;
-        let seen = &redemption.seen;
-        let (rule, problem) = match (by, seen) {
+        let redeemer = redemption.by;
+        let outcome = &redemption.seen;
+        let (rule, problem) = match (redeemer, outcome) {
             (_, RedemptionOutcome::Unknown)
             | (Redeemer::OtherClient, RedemptionOutcome::Mismatch)
             | (Redeemer::Client, RedemptionOutcome::First(_) | RedemptionOutcome::Already)
             | (Redeemer::Thief, RedemptionOutcome::Already) => continue,
-            (_, RedemptionOutcome::Gone) if logged_out(history, code, redemption.call.returned) => {
+            (_, RedemptionOutcome::Gone)
+                if has_logout_started(history, code, redemption.call.returned) =>
+            {
                 continue;
             }
             (Redeemer::Thief | Redeemer::OtherClient, RedemptionOutcome::First(_)) => {
@@ -47,13 +49,13 @@ fn check_responses(history: &History, code: &CodeHistory, report: &mut CheckRepo
             _ => (Rule::WrongAnswer, "got a wrong response"),
         };
 
-        let detail = format!("{by:?} {problem}: {seen:?}");
+        let detail = format!("{redeemer:?} {problem}: {outcome:?}");
         report.violations.push(violation(rule, code, detail));
     }
 }
 
 /// Returns whether a logout of the code's user had started before the tick `before`.
-fn logged_out(history: &History, code: &CodeHistory, before: crate::history::Tick) -> bool {
+fn has_logout_started(history: &History, code: &CodeHistory, before: crate::history::Tick) -> bool {
     history.revocations.iter().any(|revocation| {
         revocation.call.invoked < before
             && revocation.target.covers_all_of(&code.tenant, &code.roots)
@@ -69,9 +71,10 @@ pub(super) fn check_family(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
         return;
     }
 
-    for (node, seen) in &trace.node_states {
-        if let Some(ObservedFamily::Present { dead: None, .. }) = seen {
-            let detail = format!("{node} reports the family active, although its code was replayed");
+    for (node, family_state) in &trace.node_states {
+        if let Some(ObservedFamily::Present { dead: None, .. }) = family_state {
+            let detail =
+                format!("{node} reports the family active, although its code was replayed");
             report.violations.push(trace.violation(Rule::MissedTheft, detail));
         }
     }
@@ -126,7 +129,7 @@ mod tests {
     #[test]
     fn code_is_redeemed_once_and_only_by_its_client() {
         use Redeemer::{Client, OtherClient, Thief};
-        let good = vec![
+        let valid = vec![
             (OtherClient, RedemptionOutcome::Mismatch),
             (Client, RedemptionOutcome::Already),
             (Client, first_redemption(1)),
@@ -134,22 +137,25 @@ mod tests {
         ];
         // Every result includes `Undecided`, because these histories have no node digests to
         // compare.
-        assert_eq!(violated_rules(good, false), [Rule::Undecided]);
+        assert_eq!(violated_rules(valid, false), [Rule::Undecided]);
 
-        let twice = vec![(Client, first_redemption(1)), (Client, first_redemption(2))];
-        assert_eq!(violated_rules(twice, false), [Rule::DoubleRedemption, Rule::Undecided]);
+        let redeemed_twice = vec![(Client, first_redemption(1)), (Client, first_redemption(2))];
+        assert_eq!(
+            violated_rules(redeemed_twice, false),
+            [Rule::DoubleRedemption, Rule::Undecided]
+        );
 
         let wrong_client = vec![(OtherClient, first_redemption(1))];
         assert_eq!(violated_rules(wrong_client, false), [Rule::DoubleRedemption, Rule::Undecided]);
 
         // The attempt by the wrong client must not use up the code.
-        let burnt =
+        let spent_by_wrong_client =
             vec![(OtherClient, RedemptionOutcome::Mismatch), (Client, RedemptionOutcome::Already)];
-        assert_eq!(violated_rules(burnt, false), [Rule::Lost, Rule::Undecided]);
+        assert_eq!(violated_rules(spent_by_wrong_client, false), [Rule::Lost, Rule::Undecided]);
     }
 
     #[test]
-    fn a_code_is_gone_only_if_the_user_was_logged_out() {
+    fn missing_code_is_a_violation_unless_its_user_was_logged_out() {
         let gone = || vec![(Redeemer::Client, RedemptionOutcome::Gone)];
         assert_eq!(violated_rules(gone(), true), [Rule::Undecided]);
         assert_eq!(violated_rules(gone(), false), [Rule::WrongAnswer, Rule::Undecided]);

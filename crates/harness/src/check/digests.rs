@@ -19,13 +19,15 @@ pub(super) fn check(nodes: &[NodeView], report: &mut CheckReport) {
     }
 
     // For each position, remember the first node that reported it, and that node's digest.
-    let mut first: BTreeMap<Position, (&str, &str)> = BTreeMap::new();
+    let mut first_reports: BTreeMap<Position, (&str, &str)> = BTreeMap::new();
     for node in nodes {
         for (position, digest) in &node.digests {
-            let (other, seen) = first.entry(*position).or_insert((&node.node, digest));
-            if *seen != digest {
+            let (first_node, expected) =
+                first_reports.entry(*position).or_insert((&node.node, digest));
+            if *expected != digest {
                 let node = &node.node;
-                let detail = format!("at {position}: {seen} on {other}, {digest} on {node}");
+                let detail =
+                    format!("at {position}: {expected} on {first_node}, {digest} on {node}");
                 report.add(Rule::DigestsDiffer, detail, &[]);
             }
         }

@@ -14,13 +14,13 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     // The newest token may have been rotated without the caller's knowledge. That is possible even
     // after a `Revoked` response: the first attempt may have succeeded and lost its response, and
     // the login was revoked before the retry.
-    let may_have_rotated = trace.family.rotations.iter().any(|r| {
-        r.presented == newest
-            && matches!(r.seen, ObservedRotation::Unknown | ObservedRotation::Revoked { .. })
+    let may_have_rotated = trace.family.rotations.iter().any(|rotation| {
+        rotation.presented == newest
+            && matches!(rotation.seen, ObservedRotation::Unknown | ObservedRotation::Revoked { .. })
     });
 
-    for (node, seen) in &trace.node_states {
-        let found = match seen {
+    for (node, family_state) in &trace.node_states {
+        let problem = match family_state {
             None => Some((Rule::Undecided, format!("{node} was not queried"))),
             Some(ObservedFamily::Missing) => {
                 Some((Rule::Lost, format!("{node} lost the family at generation {}", newest.0)))
@@ -29,7 +29,7 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
                 check_head(node, *head, newest, may_have_rotated, *newest_valid)
             }
         };
-        report.violations.extend(found.map(|(rule, detail)| trace.violation(rule, detail)));
+        report.violations.extend(problem.map(|(rule, detail)| trace.violation(rule, detail)));
     }
 
     check_responses(trace, newest, report);
@@ -37,7 +37,7 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
 
 /// Returns the highest generation that any caller has received.
 fn newest_acknowledged(trace: &FamilyTrace<'_>) -> Generation {
-    let successors = trace.family.rotations.iter().filter_map(|r| r.seen.successor());
+    let successors = trace.family.rotations.iter().filter_map(|rotation| rotation.seen.successor());
     successors.map(|successor| successor.generation).max().unwrap_or(Generation(0))
 }
 
@@ -51,18 +51,18 @@ fn check_head(
     newest_valid: Option<bool>,
 ) -> Option<(Rule, String)> {
     if head < newest {
-        let lost = format!("{node} has head {}, {} was acknowledged", head.0, newest.0);
-        return Some((Rule::Lost, lost));
+        let detail = format!("{node} has head {}, {} was acknowledged", head.0, newest.0);
+        return Some((Rule::Lost, detail));
     }
 
     if head > newest && !(may_have_rotated && head == newest.next()) {
-        let beyond = format!("{node} has head {}, but callers only received {}", head.0, newest.0);
-        return Some((Rule::WrongAnswer, beyond));
+        let detail = format!("{node} has head {}, but callers only received {}", head.0, newest.0);
+        return Some((Rule::WrongAnswer, detail));
     }
 
     if head == newest && newest_valid == Some(false) {
-        let other = format!("{node} refuses the issued token of generation {}", head.0);
-        return Some((Rule::Lost, other));
+        let detail = format!("{node} refuses the issued token of generation {}", head.0);
+        return Some((Rule::Lost, detail));
     }
     None
 }

@@ -20,9 +20,11 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
     }
 
     for (lock, holds) in &locks {
-        let used = || holds.values().filter_map(|hold| Some((hold, hold.held?)));
-        for ((earlier, first), (later, second)) in used().zip(used().skip(1)) {
-            if second.invoked < first.returned {
+        let held_intervals = || holds.values().filter_map(|hold| Some((hold, hold.held?)));
+        for ((earlier, earlier_interval), (later, later_interval)) in
+            held_intervals().zip(held_intervals().skip(1))
+        {
+            if later_interval.invoked < earlier_interval.returned {
                 let earlier_fence = earlier.fence.0;
                 let later_fence = later.fence.0;
                 let detail = format!("{lock}: fences {earlier_fence} and {later_fence} overlap");
@@ -31,13 +33,13 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
         }
     }
 
-    check_guarded(history, report);
+    check_guarded_writes(history, report);
 }
 
 /// Checks the writes to records that a lock guards. From one version of a record to the next, the
 /// position must increase and the fence must not decrease. A write must also fail once a larger
 /// fence has been granted to any caller.
-fn check_guarded(history: &History, report: &mut CheckReport) {
+fn check_guarded_writes(history: &History, report: &mut CheckReport) {
     let mut fences: BTreeMap<&LockName, BTreeSet<u64>> = BTreeMap::new();
     for hold in &history.holds {
         fences.entry(&hold.lock).or_default().insert(hold.fence.0);
@@ -94,7 +96,7 @@ mod tests {
     use crate::history::{Call, Tick};
 
     /// Counts the violations among holds that are given as fence, start time and end time.
-    fn overlaps(holds: &[(u64, u64, u64)]) -> usize {
+    fn count_overlaps(holds: &[(u64, u64, u64)]) -> usize {
         let lock = LockName::new("upstream").unwrap();
         let holds = holds.iter().map(|(fence, from, until)| Hold {
             lock: lock.clone(),
@@ -110,11 +112,15 @@ mod tests {
     }
 
     #[test]
-    fn holds_follow_each_other_in_the_order_of_their_fences() {
-        assert_eq!(overlaps(&[(3, 20, 30), (1, 0, 10), (2, 10, 19)]), 0);
-        assert_eq!(overlaps(&[(1, 0, 10), (2, 9, 19)]), 1, "two holders at once");
-        assert_eq!(overlaps(&[(2, 0, 10), (1, 20, 30)]), 1, "a later hold with a smaller fence");
-        assert_eq!(overlaps(&[(1, 0, 10), (1, 20, 30)]), 1, "a fence granted twice");
+    fn overlapping_or_misordered_lock_holds_are_violations() {
+        assert_eq!(count_overlaps(&[(3, 20, 30), (1, 0, 10), (2, 10, 19)]), 0);
+        assert_eq!(count_overlaps(&[(1, 0, 10), (2, 9, 19)]), 1, "two holders at once");
+        assert_eq!(
+            count_overlaps(&[(2, 0, 10), (1, 20, 30)]),
+            1,
+            "a later hold with a smaller fence"
+        );
+        assert_eq!(count_overlaps(&[(1, 0, 10), (1, 20, 30)]), 1, "a fence granted twice");
     }
 
     /// The fence of a write and, if it succeeded, the resulting version and position.
@@ -147,8 +153,16 @@ mod tests {
     fn guarded_write_with_stale_fence_is_a_violation() {
         let first = (10, Some((1, 12)));
         assert_eq!(stale_writes(&[first, (20, Some((2, 22))), (10, None)]), 0);
-        assert_eq!(stale_writes(&[first, (10, Some((2, 21)))]), 1, "written after fence 20 was granted");
-        assert_eq!(stale_writes(&[(20, Some((1, 22))), (10, Some((2, 19)))]), 1, "overwrites a newer fence");
+        assert_eq!(
+            stale_writes(&[first, (10, Some((2, 21)))]),
+            1,
+            "written after fence 20 was granted"
+        );
+        assert_eq!(
+            stale_writes(&[(20, Some((1, 22))), (10, Some((2, 19)))]),
+            1,
+            "overwrites a newer fence"
+        );
         assert_eq!(stale_writes(&[first, (20, Some((1, 22)))]), 1, "a version written twice");
         assert_eq!(stale_writes(&[(20, Some((1, 19)))]), 1, "written before its fence was granted");
     }

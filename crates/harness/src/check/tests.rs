@@ -19,24 +19,24 @@ struct Scenario {
     position: u64,
 }
 
-fn key() -> FamilyKey {
+fn family_key() -> FamilyKey {
     FamilyKey { tenant: TenantId::new("acme").unwrap(), family: FamilyId([7; 16]) }
 }
 
-fn subject(name: &str) -> Target {
+fn subject_target(name: &str) -> Target {
     Target::Where {
-        tenant: key().tenant,
+        tenant: family_key().tenant,
         subject: Some(SubjectId::new(name).unwrap()),
         client: None,
         device: None,
     }
 }
 
-fn alive(head: u64) -> ObservedFamily {
+fn active_family(head: u64) -> ObservedFamily {
     ObservedFamily::Present { head: Generation(head), dead: None, newest_valid: Some(true) }
 }
 
-fn dead(head: u64, cause: RevocationCause, position: Position) -> ObservedFamily {
+fn revoked_family(head: u64, cause: RevocationCause, position: Position) -> ObservedFamily {
     let dead = Some(EndReason::Revoked { cause, position });
     ObservedFamily::Present { head: Generation(head), dead, newest_valid: None }
 }
@@ -52,8 +52,8 @@ impl Scenario {
             device: None,
         };
         let creation =
-            Creation { roots, position: scenario.next_position(), call: scenario.call() };
-        scenario.history.families.entry(key()).or_default().creation = Some(creation);
+            Creation { roots, position: scenario.next_position(), call: scenario.next_call() };
+        scenario.history.families.entry(family_key()).or_default().creation = Some(creation);
 
         for node in ["one", "two", "three"] {
             let digests = [(Position(4_096), "aa".to_owned())].into();
@@ -67,7 +67,7 @@ impl Scenario {
         Position(self.position)
     }
 
-    fn call(&mut self) -> Call {
+    fn next_call(&mut self) -> Call {
         self.tick += 2;
         Call { invoked: Tick(self.tick), returned: Tick(self.tick + 1) }
     }
@@ -75,13 +75,13 @@ impl Scenario {
     /// Records that `caller` presented the token of generation `presented`, with the response
     /// `seen`.
     fn present(&mut self, presented: u64, caller: Caller, seen: ObservedRotation) -> &mut Self {
-        let call = self.call();
+        let call = self.next_call();
         let rotation = Rotation { presented: Generation(presented), caller, call, seen };
-        self.history.families.entry(key()).or_default().rotations.push(rotation);
+        self.history.families.entry(family_key()).or_default().rotations.push(rotation);
         self
     }
 
-    fn rotated(&mut self, presented: u64) -> &mut Self {
+    fn rotate(&mut self, presented: u64) -> &mut Self {
         let successor = self.successor(presented + 1, 0);
         self.present(presented, Caller::Owner, ObservedRotation::Rotated(successor))
     }
@@ -98,8 +98,8 @@ impl Scenario {
         }
     }
 
-    fn revoked(&mut self, target: Target) -> Position {
-        let call = self.call();
+    fn revoke(&mut self, target: Target) -> Position {
+        let call = self.next_call();
         let revoked_at = self.next_position();
         self.history.revocations.push(Revocation { target, call, acknowledged: Some(revoked_at) });
         revoked_at
@@ -107,7 +107,7 @@ impl Scenario {
 
     fn set_on_all_nodes(&mut self, seen: &ObservedFamily) -> &mut Self {
         for node in &mut self.nodes {
-            node.families.insert(key(), seen.clone());
+            node.families.insert(family_key(), seen.clone());
         }
         self
     }
@@ -122,88 +122,88 @@ impl Scenario {
 }
 
 #[test]
-fn a_good_history_passes() {
+fn valid_history_has_no_violations() {
     let mut scenario = Scenario::new();
-    scenario.rotated(0).rotated(1);
-    let again = scenario.history.families[&key()].rotations[1].seen.clone();
-    let ObservedRotation::Rotated(successor) = again else { panic!("not rotated") };
+    scenario.rotate(0).rotate(1);
+    let last_response = scenario.history.families[&family_key()].rotations[1].seen.clone();
+    let ObservedRotation::Rotated(successor) = last_response else { panic!("not rotated") };
     scenario.present(1, Caller::Owner, ObservedRotation::Replayed(successor));
-    scenario.set_on_all_nodes(&alive(2));
+    scenario.set_on_all_nodes(&active_family(2));
 
     assert_eq!(scenario.violated_rules(), []);
     assert!(check_history(&scenario.history, &scenario.nodes).digests_equal(&scenario.nodes));
 }
 
 #[test]
-fn a_lost_rotation_is_found_on_a_single_node() {
+fn rotation_lost_on_one_node_is_detected() {
     let mut scenario = Scenario::new();
-    scenario.rotated(0).rotated(1).set_on_all_nodes(&alive(2));
-    scenario.nodes[1].families.insert(key(), alive(1));
+    scenario.rotate(0).rotate(1).set_on_all_nodes(&active_family(2));
+    scenario.nodes[1].families.insert(family_key(), active_family(1));
     assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
 
 #[test]
-fn a_lost_family_is_found() {
+fn family_missing_on_one_node_is_detected() {
     let mut scenario = Scenario::new();
-    scenario.set_on_all_nodes(&alive(0));
-    scenario.nodes[2].families.insert(key(), ObservedFamily::Missing);
+    scenario.set_on_all_nodes(&active_family(0));
+    scenario.nodes[2].families.insert(family_key(), ObservedFamily::Missing);
     assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
 
 #[test]
-fn different_head_token_of_same_generation_is_detected() {
+fn node_that_rejects_the_owners_newest_token_is_detected() {
     let mut scenario = Scenario::new();
-    scenario.rotated(0).set_on_all_nodes(&alive(1));
+    scenario.rotate(0).set_on_all_nodes(&active_family(1));
     let other =
         ObservedFamily::Present { head: Generation(1), dead: None, newest_valid: Some(false) };
-    scenario.nodes[0].families.insert(key(), other);
+    scenario.nodes[0].families.insert(family_key(), other);
     assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
 
 #[test]
-fn unacknowledged_head_is_a_violation_unless_an_outcome_is_unknown() {
+fn extra_generation_is_a_violation_unless_a_rotation_has_an_unknown_outcome() {
     let mut scenario = Scenario::new();
-    scenario.rotated(0).set_on_all_nodes(&alive(2));
+    scenario.rotate(0).set_on_all_nodes(&active_family(2));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 
     // One rotation with an unknown outcome explains one extra generation, but not two.
     scenario.present(1, Caller::Owner, ObservedRotation::Unknown);
     assert_eq!(scenario.violated_rules(), []);
-    scenario.set_on_all_nodes(&alive(3));
+    scenario.set_on_all_nodes(&active_family(3));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
 
 #[test]
 fn rotation_refused_as_revoked_may_have_taken_effect_earlier() {
     let mut scenario = Scenario::new();
-    let revoked_at = scenario.revoked(subject("alice"));
+    let revoked_at = scenario.revoke(subject_target("alice"));
     let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position: revoked_at };
     scenario.present(0, Caller::Owner, seen);
 
     // An earlier attempt of the refused call may have added one generation, but not two.
-    scenario.set_on_all_nodes(&dead(1, RevocationCause::Cutoff, revoked_at));
+    scenario.set_on_all_nodes(&revoked_family(1, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
-    scenario.set_on_all_nodes(&dead(2, RevocationCause::Cutoff, revoked_at));
+    scenario.set_on_all_nodes(&revoked_family(2, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
 
 #[test]
-fn two_successors_of_one_token_are_found() {
+fn two_different_successors_of_one_token_are_detected() {
     let mut scenario = Scenario::new();
-    scenario.rotated(0);
+    scenario.rotate(0);
     let fork = scenario.successor(1, 9);
     scenario
         .present(0, Caller::Owner, ObservedRotation::Replayed(fork))
-        .set_on_all_nodes(&alive(1));
+        .set_on_all_nodes(&active_family(1));
     assert_eq!(scenario.violated_rules(), [Rule::DoubleSuccessor]);
 }
 
 #[test]
-fn two_winners_of_one_rotation_are_found() {
+fn two_rotated_responses_for_one_token_are_detected() {
     let mut scenario = Scenario::new();
-    scenario.rotated(0);
-    let same = scenario.history.families[&key()].rotations[0].seen.clone();
-    scenario.present(0, Caller::Owner, same).set_on_all_nodes(&alive(1));
+    scenario.rotate(0);
+    let first_response = scenario.history.families[&family_key()].rotations[0].seen.clone();
+    scenario.present(0, Caller::Owner, first_response).set_on_all_nodes(&active_family(1));
     assert_eq!(scenario.violated_rules(), [Rule::DoubleSuccessor]);
 }
 
@@ -212,42 +212,43 @@ fn successors_with_decreasing_positions_are_detected() {
     let mut scenario = Scenario::new();
     // Generation 2 is created first, so it gets a lower position than generation 1.
     let early = scenario.successor(2, 0);
-    scenario.rotated(0);
+    scenario.rotate(0);
     scenario
         .present(1, Caller::Owner, ObservedRotation::Rotated(early))
-        .set_on_all_nodes(&alive(2));
+        .set_on_all_nodes(&active_family(2));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
 
 #[test]
 fn revoked_family_still_active_on_a_node_is_detected() {
     let mut scenario = Scenario::new();
-    let revoked_at = scenario.revoked(subject("alice"));
-    scenario.set_on_all_nodes(&dead(0, RevocationCause::Cutoff, revoked_at));
+    let revoked_at = scenario.revoke(subject_target("alice"));
+    scenario.set_on_all_nodes(&revoked_family(0, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
 
-    scenario.nodes[0].families.insert(key(), alive(0));
+    scenario.nodes[0].families.insert(family_key(), active_family(0));
     assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
 
 #[test]
-fn a_rotation_after_a_revocation_is_found() {
+fn rotation_after_revocation_is_detected() {
     let mut scenario = Scenario::new();
-    let revoked_at = scenario.revoked(subject("alice"));
-    scenario.rotated(0).set_on_all_nodes(&dead(1, RevocationCause::Cutoff, revoked_at));
+    let revoked_at = scenario.revoke(subject_target("alice"));
+    scenario.rotate(0).set_on_all_nodes(&revoked_family(1, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), [Rule::SucceededWhenDead]);
 }
 
 #[test]
-fn a_replay_that_was_called_after_a_revocation_is_found() {
+fn replay_invoked_after_revocation_is_detected() {
     let mut scenario = Scenario::new();
-    scenario.rotated(0);
-    let ObservedRotation::Rotated(old) = scenario.history.families[&key()].rotations[0].seen else {
+    scenario.rotate(0);
+    let ObservedRotation::Rotated(old) = scenario.history.families[&family_key()].rotations[0].seen
+    else {
         panic!("not rotated")
     };
 
-    let revoked_at = scenario.revoked(Target::Family(key()));
-    scenario.set_on_all_nodes(&dead(1, RevocationCause::Family, revoked_at));
+    let revoked_at = scenario.revoke(Target::Family(family_key()));
+    scenario.set_on_all_nodes(&revoked_family(1, RevocationCause::Family, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
 
     scenario.present(0, Caller::Owner, ObservedRotation::Replayed(old));
@@ -258,28 +259,31 @@ fn a_replay_that_was_called_after_a_revocation_is_found() {
 fn revocation_without_cause_is_detected() {
     let mut scenario = Scenario::new();
     // The family belongs to alice, so a revocation of bob doesn't cover it.
-    let revoked_at = scenario.revoked(subject("bob"));
-    scenario.set_on_all_nodes(&alive(0));
+    let revoked_at = scenario.revoke(subject_target("bob"));
+    scenario.set_on_all_nodes(&active_family(0));
     assert_eq!(scenario.violated_rules(), []);
 
-    scenario.nodes[2].families.insert(key(), dead(0, RevocationCause::Cutoff, revoked_at));
+    scenario.nodes[2]
+        .families
+        .insert(family_key(), revoked_family(0, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
 
 #[test]
 fn cutoff_does_not_cover_families_created_later() {
     let mut scenario = Scenario::new();
-    let revoked_at = scenario.revoked(subject("alice"));
+    let revoked_at = scenario.revoke(subject_target("alice"));
 
     // Move the family's creation after the cutoff.
     let created_at = scenario.next_position();
-    let creation = scenario.history.families.get_mut(&key()).and_then(|f| f.creation.as_mut());
+    let creation =
+        scenario.history.families.get_mut(&family_key()).and_then(|f| f.creation.as_mut());
     creation.unwrap().position = created_at;
 
-    scenario.set_on_all_nodes(&alive(0));
+    scenario.set_on_all_nodes(&active_family(0));
     assert_eq!(scenario.violated_rules(), []);
 
-    scenario.set_on_all_nodes(&dead(0, RevocationCause::Cutoff, revoked_at));
+    scenario.set_on_all_nodes(&revoked_family(0, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
 
@@ -292,9 +296,9 @@ fn revoked_response_before_any_revocation_is_a_false_revocation() {
 
     // The revocation gets the reported position, but is invoked only after the refusal.
     scenario.position = 98;
-    let revoked_at = scenario.revoked(subject("alice"));
+    let revoked_at = scenario.revoke(subject_target("alice"));
     assert_eq!(revoked_at, position);
-    scenario.set_on_all_nodes(&dead(0, RevocationCause::Cutoff, revoked_at));
+    scenario.set_on_all_nodes(&revoked_family(0, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
 
@@ -303,42 +307,43 @@ fn treating_the_owner_as_a_thief_is_a_false_revocation() {
     let mut scenario = Scenario::new();
     scenario.present(0, Caller::Owner, ObservedRotation::Reused { revoked: true });
     let revoked_at = scenario.next_position();
-    scenario.set_on_all_nodes(&dead(0, RevocationCause::Reuse, revoked_at));
+    scenario.set_on_all_nodes(&revoked_family(0, RevocationCause::Reuse, revoked_at));
     assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
 
 #[test]
-fn a_caught_theft_passes_and_a_missed_one_is_found() {
+fn theft_is_a_violation_unless_it_is_refused_and_revokes_the_family() {
     let mut scenario = Scenario::new();
-    scenario.rotated(0).rotated(1);
+    scenario.rotate(0).rotate(1);
     scenario.present(0, Caller::Thief, ObservedRotation::Reused { revoked: true });
     let revoked_at = scenario.next_position();
-    scenario.set_on_all_nodes(&dead(2, RevocationCause::Reuse, revoked_at));
+    scenario.set_on_all_nodes(&revoked_family(2, RevocationCause::Reuse, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
 
     // One node has not revoked the family.
-    scenario.nodes[1].families.insert(key(), alive(2));
+    scenario.nodes[1].families.insert(family_key(), active_family(2));
     assert_eq!(scenario.violated_rules(), [Rule::MissedTheft]);
 
     // The thief receives a successor.
     let mut scenario = Scenario::new();
-    scenario.rotated(0);
-    let ObservedRotation::Rotated(stolen) = scenario.history.families[&key()].rotations[0].seen
+    scenario.rotate(0);
+    let ObservedRotation::Rotated(stolen) =
+        scenario.history.families[&family_key()].rotations[0].seen
     else {
         panic!("not rotated")
     };
     scenario
         .present(0, Caller::Thief, ObservedRotation::Replayed(stolen))
-        .set_on_all_nodes(&alive(1));
+        .set_on_all_nodes(&active_family(1));
     assert_eq!(scenario.violated_rules(), [Rule::MissedTheft]);
 }
 
 #[test]
 fn revocation_with_unknown_outcome_allows_active_or_revoked_family() {
-    for seen in [alive(0), dead(0, RevocationCause::Cutoff, Position(50))] {
+    for seen in [active_family(0), revoked_family(0, RevocationCause::Cutoff, Position(50))] {
         let mut scenario = Scenario::new();
-        let call = scenario.call();
-        let unknown = Revocation { target: subject("alice"), call, acknowledged: None };
+        let call = scenario.next_call();
+        let unknown = Revocation { target: subject_target("alice"), call, acknowledged: None };
         scenario.history.revocations.push(unknown);
         scenario.set_on_all_nodes(&seen);
         assert_eq!(scenario.violated_rules(), []);
@@ -349,14 +354,14 @@ fn revocation_with_unknown_outcome_allows_active_or_revoked_family() {
 fn not_found_for_an_existing_family_is_a_violation() {
     let mut scenario = Scenario::new();
     scenario.present(0, Caller::Owner, ObservedRotation::Refused("NOT_FOUND".into()));
-    scenario.set_on_all_nodes(&alive(0));
+    scenario.set_on_all_nodes(&active_family(0));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
 
 #[test]
-fn digest_mismatch_is_a_violation_and_no_common_position_is_undecided() {
+fn state_digests_must_match_at_a_common_position() {
     let mut scenario = Scenario::new();
-    scenario.set_on_all_nodes(&alive(0));
+    scenario.set_on_all_nodes(&active_family(0));
     scenario.nodes[2].digests = [(Position(4_096), "bb".to_owned())].into();
     assert_eq!(scenario.violated_rules(), [Rule::DigestsDiffer]);
     assert!(!check_history(&scenario.history, &scenario.nodes).digests_equal(&scenario.nodes));
@@ -369,26 +374,27 @@ fn digest_mismatch_is_a_violation_and_no_common_position_is_undecided() {
 #[test]
 fn unqueried_node_leaves_the_result_undecided() {
     let mut scenario = Scenario::new();
-    scenario.set_on_all_nodes(&alive(0));
+    scenario.set_on_all_nodes(&active_family(0));
     scenario.nodes[0].families.clear();
     assert_eq!(scenario.violated_rules(), [Rule::Undecided]);
 }
 
 /// This history results if the store treats a delayed duplicate of the owner's request as theft.
 #[test]
-fn a_reuse_without_a_thief_is_printed_with_the_last_rotations() {
+fn false_reuse_violation_prints_only_the_latest_rotations() {
     let mut scenario = Scenario::new();
     for generation in 0..20 {
-        scenario.rotated(generation);
+        scenario.rotate(generation);
     }
     let revoked_at = scenario.next_position();
-    scenario.set_on_all_nodes(&dead(20, RevocationCause::Reuse, revoked_at));
+    scenario.set_on_all_nodes(&revoked_family(20, RevocationCause::Reuse, revoked_at));
 
     let report = check_history(&scenario.history, &scenario.nodes);
     let printed = report.violations[0].to_string();
     assert!(
         printed.starts_with("FalseRevocation") && printed.contains("by Reuse at 22: by nobody")
     );
-    let last = "00:00:00.000042 to 00:00:00.000043  Owner presents generation 19: rotated at 21";
-    assert!(printed.ends_with(last) && !printed.contains("generation 10:"), "{printed}");
+    let last_line =
+        "00:00:00.000042 to 00:00:00.000043  Owner presents generation 19: rotated at 21";
+    assert!(printed.ends_with(last_line) && !printed.contains("generation 10:"), "{printed}");
 }

@@ -45,7 +45,7 @@ mod tests {
     use crate::history::{Tick, ViewDelay};
 
     /// Applies `change` to a valid observation, and returns the rules that the result violates.
-    fn rules(change: impl FnOnce(&mut ViewDelay)) -> Vec<Rule> {
+    fn violated_rules(change: impl FnOnce(&mut ViewDelay)) -> Vec<Rule> {
         let mut delay = ViewDelay {
             tenant: TenantId::new("acme").unwrap(),
             subject: SubjectId::new("alice").unwrap(),
@@ -65,9 +65,9 @@ mod tests {
 
     #[test]
     fn a_view_that_misses_or_invents_a_revocation_is_a_violation() {
-        assert_eq!(rules(|_| {}), []);
-        assert_eq!(rules(|delay| delay.denied_after = None), [Rule::Lost]);
-        assert_eq!(rules(|delay| delay.wrongly_allowed = 1), [Rule::StaleView]);
-        assert_eq!(rules(|delay| delay.wrongly_denied = true), [Rule::FalseRevocation]);
+        assert_eq!(violated_rules(|_| {}), []);
+        assert_eq!(violated_rules(|delay| delay.denied_after = None), [Rule::Lost]);
+        assert_eq!(violated_rules(|delay| delay.wrongly_allowed = 1), [Rule::StaleView]);
+        assert_eq!(violated_rules(|delay| delay.wrongly_denied = true), [Rule::FalseRevocation]);
     }
 }

@@ -17,21 +17,24 @@ const LATE_SET_REFUSAL_WINDOW: Duration = Duration::from_secs(8);
 pub fn check_login(login: &LoginHistory) -> CheckReport {
     let is_ended = |login_use: &&LoginUse| login_use.seen == ObservedLogin::Ended;
     let end_invoked = login.ended.map(|(_, call)| call.invoked);
-    let too_early = |login_use: &&LoginUse| {
+    let is_before_logout = |login_use: &&LoginUse| {
         end_invoked.is_none_or(|end_invoked| login_use.call.returned < end_invoked)
     };
 
-    let found = match (login.uses.iter().filter(is_ended).find(too_early), login.ended) {
+    let violation = match (login.uses.iter().filter(is_ended).find(is_before_logout), login.ended) {
         (Some(_), _) => Some((Rule::FalseRevocation, "was ended by nobody")),
         (None, Some((_, end))) => {
             // The login has certainly ended once the logout has returned, or once any access has
             // observed the logout, whichever comes first.
-            let seen = login.uses.iter().filter(is_ended).map(|login_use| login_use.call.returned);
-            let ended_by = seen.fold(end.returned, Tick::min);
-            let mut later = login.uses.iter().filter(|login_use| login_use.call.invoked > ended_by);
-            later
+            let observed_end_times =
+                login.uses.iter().filter(is_ended).map(|login_use| login_use.call.returned);
+            let known_ended_at = observed_end_times.fold(end.returned, Tick::min);
+            let mut later_uses =
+                login.uses.iter().filter(|login_use| login_use.call.invoked > known_ended_at);
+            later_uses
                 .any(|login_use| {
-                    login_use.seen == ObservedLogin::Active && !may_be_new(login, end, login_use)
+                    login_use.seen == ObservedLogin::Active
+                        && !may_see_new_login(login, end, login_use)
                 })
                 .then_some((Rule::SucceededWhenDead, "is active after its end"))
         }
@@ -39,7 +42,7 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
     };
 
     let mut report = CheckReport::default();
-    if let Some((rule, description)) = found {
+    if let Some((rule, description)) = violation {
         let end = login.ended.map(|(ending, call)| format!("{call}  {ending:?}"));
         let uses = login.uses.iter().map(|login_use| login_use as &dyn Display);
         let involved: Vec<_> = end.iter().map(|line| line as &dyn Display).chain(uses).collect();
@@ -50,7 +53,7 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
 
 /// Returns whether `read` may have seen a new login. A Redis `SET` creates a new login if it takes
 /// effect more than [`LATE_SET_REFUSAL_WINDOW`] after the logout call `end`.
-fn may_be_new(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
+fn may_see_new_login(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
     let is_late = |save: &LoginUse| {
         // The latest time at which the save can have taken effect and been visible to the read.
         let latest = match save.seen {
@@ -82,15 +85,15 @@ mod tests {
             invoked: Tick(from * 1_000_000),
             returned: Tick(to * 1_000_000),
         };
-        let used =
+        let to_login_use =
             |&(from, to, access, seen): &Use| LoginUse { call: call(from, to), access, seen };
 
         let ended = is_ended.then(|| (Ending::Erasure, call(10, 15)));
-        let uses = uses.iter().map(used).collect();
+        let uses = uses.iter().map(to_login_use).collect();
         check_login(&LoginHistory { name: "cookie".into(), kind, ended, uses })
     }
 
-    fn rule(kind: LoginKind, is_ended: bool, uses: &[Use]) -> Option<Rule> {
+    fn first_violated_rule(kind: LoginKind, is_ended: bool, uses: &[Use]) -> Option<Rule> {
         check_uses(kind, is_ended, uses).violations.first().map(|violation| violation.rule)
     }
 
@@ -100,39 +103,47 @@ mod tests {
         for kind in [WebSession, RedisSession, Family] {
             // The last read is concurrent with the erasure, so it may still see the login.
             let good = [(1, 2, Read, Active), (11, 12, Read, Ended), (11, 17, Read, Active)];
-            assert_eq!(rule(kind, true, &good), None);
-            assert_eq!(rule(kind, true, &[(16, 17, Read, Active)]), resurrected);
+            assert_eq!(first_violated_rule(kind, true, &good), None);
+            assert_eq!(first_violated_rule(kind, true, &[(16, 17, Read, Active)]), resurrected);
             assert_eq!(
-                rule(kind, true, &[(11, 12, Read, Ended), (13, 14, Read, Active)]),
+                first_violated_rule(kind, true, &[(11, 12, Read, Ended), (13, 14, Read, Active)]),
                 resurrected
             );
         }
-        assert_eq!(rule(WebSession, true, &[(16, 17, Save, Active)]), resurrected);
+        assert_eq!(first_violated_rule(WebSession, true, &[(16, 17, Save, Active)]), resurrected);
     }
 
     #[test]
     fn only_a_very_late_set_may_restore_a_redis_session() {
         let resurrected = Some(Rule::SucceededWhenDead);
-        let after = |kind, save| rule(kind, true, &[save, (30, 31, Read, Active)]);
+        let check_read_after =
+            |kind, save| first_violated_rule(kind, true, &[save, (30, 31, Read, Active)]);
 
         // The first save is within the refusal window, and the second follows the read.
-        assert_eq!(after(RedisSession, (16, 17, Save, Accepted)), resurrected);
-        assert_eq!(after(RedisSession, (32, 33, Save, Accepted)), resurrected);
+        assert_eq!(check_read_after(RedisSession, (16, 17, Save, Accepted)), resurrected);
+        assert_eq!(check_read_after(RedisSession, (32, 33, Save, Accepted)), resurrected);
 
         // These saves may have taken effect between the end of the window and the read.
-        assert_eq!(after(RedisSession, (16, 25, Save, Accepted)), None);
-        assert_eq!(after(RedisSession, (16, 17, Save, Unknown)), None);
+        assert_eq!(check_read_after(RedisSession, (16, 25, Save, Accepted)), None);
+        assert_eq!(check_read_after(RedisSession, (16, 17, Save, Unknown)), None);
 
-        assert_eq!(after(WebSession, (16, 25, Save, Unknown)), resurrected);
+        assert_eq!(check_read_after(WebSession, (16, 25, Save, Unknown)), resurrected);
     }
 
     #[test]
     fn logout_of_an_unrelated_user_is_detected() {
         let logged_out = Some(Rule::FalseRevocation);
-        assert_eq!(rule(WebSession, false, &[(1, 2, Save, Unknown), (20, 21, Read, Active)]), None);
-        assert_eq!(rule(RedisSession, false, &[(20, 21, Read, Ended)]), logged_out);
         assert_eq!(
-            rule(WebSession, true, &[(1, 2, Save, Ended)]),
+            first_violated_rule(
+                WebSession,
+                false,
+                &[(1, 2, Save, Unknown), (20, 21, Read, Active)]
+            ),
+            None
+        );
+        assert_eq!(first_violated_rule(RedisSession, false, &[(20, 21, Read, Ended)]), logged_out);
+        assert_eq!(
+            first_violated_rule(WebSession, true, &[(1, 2, Save, Ended)]),
             logged_out,
             "the login was reported as ended before the erasure was invoked"
         );

@@ -17,7 +17,7 @@ use super::{History, Linearizability, Operation};
 /// nothing if that variable is not set.
 #[allow(clippy::disallowed_methods)] // the file belongs to the test alone
 pub(super) fn write<O: Operation>(History(calls): &History<O>, verdict: &Linearizability<O>) {
-    static WRITTEN: AtomicU64 = AtomicU64::new(0);
+    static NEXT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
     let Some(dir) = std::env::var_os("JETON_LINEAR_HISTORIES") else { return };
 
     let model = std::any::type_name::<O>().rsplit("::").next();
@@ -29,7 +29,7 @@ pub(super) fn write<O: Operation>(History(calls): &History<O>, verdict: &Lineari
     let history = json!({ "model": model, "linearizable": linearizable, "calls": calls });
 
     let process = std::process::id();
-    let number = WRITTEN.fetch_add(1, Ordering::Relaxed);
+    let number = NEXT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed);
     let path = Path::new(&dir).join(format!("{process}-{number}.json"));
     if let Err(error) = std::fs::write(&path, history.to_string()) {
         panic!("can't write {} (JETON_LINEAR_HISTORIES): {error}", path.display());

@@ -64,19 +64,20 @@ pub struct FamilyState {
 impl Operation for Family {
     type Object = FamilyState;
 
-    fn apply(&self, chain: &FamilyState) -> Vec<FamilyState> {
-        let unchanged_if = |possible: bool| if possible { vec![chain.clone()] } else { Vec::new() };
+    fn apply(&self, family: &FamilyState) -> Vec<FamilyState> {
+        let unchanged_if =
+            |possible: bool| if possible { vec![family.clone()] } else { Vec::new() };
         let with_head = |newest, digest| vec![FamilyState { newest, digest, revoked: false }];
 
         match *self {
-            Self::Revoke => vec![FamilyState { revoked: true, ..chain.clone() }],
+            Self::Revoke => vec![FamilyState { revoked: true, ..family.clone() }],
             Self::Validate { presented, valid } => {
-                unchanged_if(valid == (presented == chain.newest && !chain.revoked))
+                unchanged_if(valid == (presented == family.newest && !family.revoked))
             }
-            Self::Rotate { answer, .. } if chain.revoked => {
+            Self::Rotate { answer, .. } if family.revoked => {
                 unchanged_if(matches!(answer, None | Some(RotateOutcome::Revoked)))
             }
-            Self::Rotate { presented, answer } if presented == chain.newest => match answer {
+            Self::Rotate { presented, answer } if presented == family.newest => match answer {
                 // The first attempt rotated the token, but its response was lost.
                 None | Some(RotateOutcome::Superseded { .. } | RotateOutcome::Revoked) => {
                     with_head(presented + 1, None)
@@ -85,19 +86,19 @@ impl Operation for Family {
                 Some(_) => Vec::new(),
             },
             // The predecessor of the newest token can only be replayed.
-            Self::Rotate { presented, answer } if presented + 1 == chain.newest => match answer {
+            Self::Rotate { presented, answer } if presented + 1 == family.newest => match answer {
                 None => unchanged_if(true),
                 Some(RotateOutcome::Replayed(digest))
-                    if chain.digest.is_none_or(|known| known == digest) =>
+                    if family.digest.is_none_or(|known| known == digest) =>
                 {
-                    with_head(chain.newest, Some(digest))
+                    with_head(family.newest, Some(digest))
                 }
                 Some(_) => Vec::new(),
             },
             // Any older token is superseded.
             Self::Rotate { answer, .. } => unchanged_if(match answer {
                 None => true,
-                Some(RotateOutcome::Superseded { newest }) => newest == chain.newest,
+                Some(RotateOutcome::Superseded { newest }) => newest == family.newest,
                 Some(_) => false,
             }),
         }

@@ -50,7 +50,7 @@ pub enum AcquireOutcome {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct LockState {
     /// The current holder and its fence. The fence is `None` until a response has revealed it.
-    by: Option<(u32, Option<u64>)>,
+    held_by: Option<(u32, Option<u64>)>,
     /// The largest fence seen so far.
     fence: u64,
 }
@@ -60,36 +60,41 @@ impl Operation for Lock {
 
     fn apply(&self, lock: &LockState) -> Vec<LockState> {
         let unchanged_if = |possible: bool| if possible { vec![lock.clone()] } else { Vec::new() };
-        let free = || vec![LockState { by: None, fence: lock.fence }];
+        let released_state = || vec![LockState { held_by: None, fence: lock.fence }];
 
         match *self {
-            Self::Acquire { holder, answer } => match (answer, lock.by) {
+            Self::Acquire { holder, answer } => match (answer, lock.held_by) {
                 (Some(AcquireOutcome::Granted(fence)), None) if fence > lock.fence => {
-                    vec![LockState { by: Some((holder, Some(fence))), fence }]
+                    vec![LockState { held_by: Some((holder, Some(fence))), fence }]
                 }
                 (Some(AcquireOutcome::HeldBy(other)), Some((by, _))) => unchanged_if(by == other),
                 (Some(_), _) => Vec::new(),
                 // An acquisition without a response takes a free lock, with an unknown fence.
-                (None, None) => vec![LockState { by: Some((holder, None)), fence: lock.fence }],
+                (None, None) => {
+                    vec![LockState { held_by: Some((holder, None)), fence: lock.fence }]
+                }
                 (None, Some(_)) => unchanged_if(true),
             },
             Self::Release { holder, held } => {
-                let holds = lock.by.is_some_and(|(by, _)| by == holder);
+                let holds = lock.held_by.is_some_and(|(by, _)| by == holder);
                 match held {
                     Some(held) if held != holds => Vec::new(),
-                    _ if holds => free(),
+                    _ if holds => released_state(),
                     _ => unchanged_if(true),
                 }
             }
-            Self::Look { held: None } => unchanged_if(lock.by.is_none()),
-            Self::Look { held: Some((holder, fence)) } => match lock.by {
-                Some((by, seen)) if by == holder && seen.is_none_or(|seen| seen == fence) => {
+            Self::Look { held: None } => unchanged_if(lock.held_by.is_none()),
+            Self::Look { held: Some((holder, fence)) } => match lock.held_by {
+                Some((by, known_fence))
+                    if by == holder
+                        && known_fence.is_none_or(|known_fence| known_fence == fence) =>
+                {
                     // A fence that is revealed for the first time must exceed all earlier fences.
-                    let fence_grows = seen.is_some() || fence > lock.fence;
+                    let fence_grows = known_fence.is_some() || fence > lock.fence;
                     if !fence_grows {
                         return Vec::new();
                     }
-                    vec![LockState { by: Some((holder, Some(fence))), fence }]
+                    vec![LockState { held_by: Some((holder, Some(fence))), fence }]
                 }
                 _ => Vec::new(),
             },

@@ -76,7 +76,7 @@ pub struct Register {
 impl Register {
     /// Returns the version that a write with the condition `when` would create, or the reason why
     /// it would be refused.
-    fn put(&self, when: PutCondition) -> Result<u64, RecordRefusal> {
+    fn evaluate_put(&self, when: PutCondition) -> Result<u64, RecordRefusal> {
         match (when, self.stored) {
             _ if self.consumed => Err(RecordRefusal::Consumed),
             (PutCondition::Always | PutCondition::Absent, None) => Ok(1),
@@ -98,7 +98,7 @@ impl Operation for Record {
         // Whether the response is possible, and the state afterwards.
         let (is_possible, after) = match self {
             Self::Put { when, value, answer } => {
-                let result = record.put(*when);
+                let result = record.evaluate_put(*when);
                 let stored = result.ok().map(|version| (version, *value)).or(record.stored);
                 (
                     answer.is_none_or(|observed| observed == result),
@@ -120,8 +120,9 @@ impl Operation for Record {
                 (answer.is_none_or(|observed| observed == result), after)
             }
             Self::Delete { existed } => {
-                let same = existed.is_none_or(|observed| observed == record.stored.is_some());
-                (same, Register { stored: None, ..record.clone() })
+                let matches_state =
+                    existed.is_none_or(|observed| observed == record.stored.is_some());
+                (matches_state, Register { stored: None, ..record.clone() })
             }
             Self::Get { found } => (*found == record.stored, record.clone()),
         };

@@ -38,8 +38,8 @@ fn counterexample_len<O: Operation>(calls: impl IntoIterator<Item = (u64, u64, O
     }
 }
 
-const A: SecretDigest = SecretDigest([1; 16]);
-const B: SecretDigest = SecretDigest([2; 16]);
+const DIGEST_A: SecretDigest = SecretDigest([1; 16]);
+const DIGEST_B: SecretDigest = SecretDigest([2; 16]);
 
 #[test]
 fn one_token_has_one_successor() {
@@ -48,39 +48,53 @@ fn one_token_has_one_successor() {
     let replayed = RotateOutcome::Replayed;
 
     // Concurrent rotations of one token must return the same successor.
-    assert_linearizable([(0, 5, rotate(0, replayed(A))), (1, 6, rotate(0, rotated(A)))]);
+    assert_linearizable([
+        (0, 5, rotate(0, replayed(DIGEST_A))),
+        (1, 6, rotate(0, rotated(DIGEST_A))),
+    ]);
     assert_eq!(
-        counterexample_len([(0, 5, rotate(0, rotated(A))), (1, 6, rotate(0, rotated(B)))]),
+        counterexample_len([
+            (0, 5, rotate(0, rotated(DIGEST_A))),
+            (1, 6, rotate(0, rotated(DIGEST_B)))
+        ]),
         2
     );
     assert_eq!(
-        counterexample_len([(0, 5, rotate(0, rotated(A))), (1, 6, rotate(0, replayed(B)))]),
+        counterexample_len([
+            (0, 5, rotate(0, rotated(DIGEST_A))),
+            (1, 6, rotate(0, replayed(DIGEST_B)))
+        ]),
         2
     );
 
     // A rotation with an unknown outcome may or may not have happened. But once a replay has shown
     // that it did, the first token can't be valid any more.
-    let lost = Family::Rotate { presented: 0, answer: None };
+    let unknown_rotation = Family::Rotate { presented: 0, answer: None };
     assert_linearizable([
-        (0, 0, lost.clone()),
-        (1, 2, rotate(0, replayed(B))),
-        (3, 4, rotate(1, rotated(A))),
+        (0, 0, unknown_rotation.clone()),
+        (1, 2, rotate(0, replayed(DIGEST_B))),
+        (3, 4, rotate(1, rotated(DIGEST_A))),
     ]);
-    let early = Family::Validate { presented: 0, valid: true };
-    assert_linearizable([(0, 0, lost.clone()), (1, 2, early.clone())]);
+    let first_token_valid = Family::Validate { presented: 0, valid: true };
+    assert_linearizable([(0, 0, unknown_rotation.clone()), (1, 2, first_token_valid.clone())]);
     assert_eq!(
-        counterexample_len([(0, 0, lost), (1, 2, rotate(0, replayed(B))), (3, 4, early)]),
+        counterexample_len([
+            (0, 0, unknown_rotation),
+            (1, 2, rotate(0, replayed(DIGEST_B))),
+            (3, 4, first_token_valid)
+        ]),
         3
     );
 
-    let late = [(0, 1, Family::Revoke), (2, 3, rotate(0, rotated(A)))];
-    assert_eq!(counterexample_len(late), 2);
+    let rotation_after_revocation = [(0, 1, Family::Revoke), (2, 3, rotate(0, rotated(DIGEST_A)))];
+    assert_eq!(counterexample_len(rotation_after_revocation), 2);
 
     // After two rotations, the first token is superseded.
     let superseded = RotateOutcome::Superseded { newest: 2 };
-    let three = [rotate(0, rotated(A)), rotate(1, rotated(B)), rotate(0, superseded)];
+    let rotations =
+        [rotate(0, rotated(DIGEST_A)), rotate(1, rotated(DIGEST_B)), rotate(0, superseded)];
     assert_linearizable(
-        (0..).step_by(2).zip(three).map(|(tick, operation)| (tick, tick + 1, operation)),
+        (0..).step_by(2).zip(rotations).map(|(tick, operation)| (tick, tick + 1, operation)),
     );
 }
 
@@ -111,39 +125,45 @@ fn a_lock_has_one_holder_and_fences_grow() {
     assert_linearizable([(0, 1, acquire(1, 5)), (2, 0, release(1, None)), (4, 5, acquire(2, 9))]);
 
     // An acquisition with an unknown outcome can explain a held lock, but not a free one.
-    let unseen = Lock::Acquire { holder: 3, answer: None };
+    let unknown_acquire = Lock::Acquire { holder: 3, answer: None };
     let refused = Lock::Acquire { holder: 4, answer: Some(AcquireOutcome::HeldBy(3)) };
     assert_linearizable([
-        (0, 0, unseen.clone()),
+        (0, 0, unknown_acquire.clone()),
         (1, 2, refused),
         (3, 4, Lock::Look { held: Some((3, 7)) }),
     ]);
     let read = Lock::Look { held: None };
-    assert_eq!(counterexample_len([(0, 1, acquire(1, 5)), (2, 0, unseen), (3, 4, read)]), 3);
+    assert_eq!(
+        counterexample_len([(0, 1, acquire(1, 5)), (2, 0, unknown_acquire), (3, 4, read)]),
+        3
+    );
 }
 
 #[test]
 fn value_is_consumed_once_and_reads_are_never_stale() {
     let put = |value, when, answer| Record::Put { value, when, answer: Some(answer) };
     let consume = |answer| Record::Consume { answer: Some(answer) };
-    let new = || put(7, PutCondition::Absent, Ok(1));
+    let create = || put(7, PutCondition::Absent, Ok(1));
 
     assert_linearizable([
-        (0, 1, new()),
+        (0, 1, create()),
         (2, 5, consume(Err(RecordRefusal::Consumed))),
         (3, 6, consume(Ok(7))),
     ]);
     assert_eq!(
-        counterexample_len([(0, 1, new()), (2, 5, consume(Ok(7))), (3, 6, consume(Ok(7)))]),
+        counterexample_len([(0, 1, create()), (2, 5, consume(Ok(7))), (3, 6, consume(Ok(7)))]),
         3
     );
 
     // A read may miss the record only if it is concurrent with the record's creation.
-    let old = Record::Get { found: None };
-    let new_and_old =
-        [(0, 1, new()), (2, 3, put(8, PutCondition::Version(1), Ok(2))), (4, 5, old.clone())];
-    assert_eq!(counterexample_len(new_and_old), 3);
-    assert_linearizable([(0, 4, new()), (1, 5, old)]);
+    let read_missing = Record::Get { found: None };
+    let stale_read_history = [
+        (0, 1, create()),
+        (2, 3, put(8, PutCondition::Version(1), Ok(2))),
+        (4, 5, read_missing.clone()),
+    ];
+    assert_eq!(counterexample_len(stale_read_history), 3);
+    assert_linearizable([(0, 4, create()), (1, 5, read_missing)]);
 }
 
 #[test]
@@ -156,38 +176,53 @@ fn session_ends_once_and_logout_revokes_earlier_logins() {
         (2, 5, end(SessionState::Ended)),
         (3, 6, end(SessionState::Active)),
     ]);
-    let alive = Session::Look { found: SessionState::Active };
+    let read_active = Session::Look { found: SessionState::Active };
     assert_eq!(
-        counterexample_len([(0, 1, create()), (2, 3, end(SessionState::Active)), (4, 5, alive)]),
+        counterexample_len([
+            (0, 1, create()),
+            (2, 3, end(SessionState::Active)),
+            (4, 5, read_active)
+        ]),
         3
     );
 
     // A login that is concurrent with the logout may survive it, but an earlier login may not.
     let read = |login, active| Subject::Look { login, active };
     let log_in = |login| Subject::LogIn { login };
-    let cut = || Subject::LogOutEverywhere;
+    let log_out = || Subject::LogOutEverywhere;
     assert_linearizable([
         (0, 1, log_in(1)),
-        (2, 5, cut()),
+        (2, 5, log_out()),
         (3, 4, log_in(2)),
         (6, 7, read(2, true)),
     ]);
-    assert_eq!(counterexample_len([(0, 1, log_in(1)), (2, 3, cut()), (4, 5, read(1, true))]), 3);
+    assert_eq!(
+        counterexample_len([(0, 1, log_in(1)), (2, 3, log_out()), (4, 5, read(1, true))]),
+        3
+    );
 }
 
 #[test]
-fn watchers_receive_everything_in_one_order() {
+fn watchers_receive_all_revocations_in_the_same_order() {
     let revoke = |subject| Watch::Revoke { subject };
     let receive = |place, subject| Watch::Receive { place, subject: Some(subject) };
-    let both = || [(0, 4, revoke(1)), (1, 5, revoke(2))];
+    let concurrent_revocations = || [(0, 4, revoke(1)), (1, 5, revoke(2))];
 
-    assert_linearizable(both().into_iter().chain([(6, 7, receive(0, 2)), (8, 9, receive(1, 1))]));
+    assert_linearizable(
+        concurrent_revocations().into_iter().chain([(6, 7, receive(0, 2)), (8, 9, receive(1, 1))]),
+    );
 
-    let others = [(6, 7, receive(0, 2)), (8, 9, receive(0, 1))];
-    assert_eq!(counterexample_len(both().into_iter().chain(others)), 4);
+    let conflicting_orders = [(6, 7, receive(0, 2)), (8, 9, receive(0, 1))];
+    assert_eq!(
+        counterexample_len(concurrent_revocations().into_iter().chain(conflicting_orders)),
+        4
+    );
 
-    let nothing = [(6, 7, Watch::Receive { place: 1, subject: None })];
-    assert_eq!(counterexample_len(both().into_iter().chain(nothing)), 3);
+    let missed_revocation = [(6, 7, Watch::Receive { place: 1, subject: None })];
+    assert_eq!(
+        counterexample_len(concurrent_revocations().into_iter().chain(missed_revocation)),
+        3
+    );
 }
 
 /// Simulates concurrent callers of a correct register, with random request and response delays.
@@ -214,11 +249,16 @@ fn random_history(rng: &mut StdRng, calls: u64) -> Vec<(u64, u64, Record)> {
 
         // The operation takes effect at `tick`. Spread the call around that moment, and lose the
         // responses to 5 % of the writes.
-        let before = rng.random_range(0..25);
-        let after = rng.random_range(1..25);
-        let lost = rng.random_bool(0.05) && request.without_response().is_some();
-        let seen = if lost { (0, request) } else { (tick + after, completed) };
-        history.push((tick.saturating_sub(before), seen.0, seen.1));
+        let request_delay = rng.random_range(0..25);
+        let response_delay = rng.random_range(1..25);
+        let is_response_lost = rng.random_bool(0.05) && request.without_response().is_some();
+        let end_and_operation =
+            if is_response_lost { (0, request) } else { (tick + response_delay, completed) };
+        history.push((
+            tick.saturating_sub(request_delay),
+            end_and_operation.0,
+            end_and_operation.1,
+        ));
     }
 
     history.sort_by_key(|(invoked, ..)| *invoked);
@@ -232,10 +272,12 @@ fn with_response(request: &Record, register: &Register) -> Record {
     let refused =
         [RecordRefusal::Exists, RecordRefusal::Missing, RecordRefusal::Consumed].into_iter();
     let refused = refused.chain(versions.clone().map(RecordRefusal::Changed));
-    let possible: Vec<Record> = match *request {
+    let candidates: Vec<Record> = match *request {
         Record::Get { .. } => {
             let all = versions.flat_map(|version| (0..60).map(move |value| Some((version, value))));
-            all.chain([None]).map(|found| Record::Get { found }).collect()
+            all.chain([None])
+                .map(|counterexample_count| Record::Get { found: counterexample_count })
+                .collect()
         }
         Record::Put { when, value, .. } => {
             let all = versions.map(Ok).chain(refused.map(Err));
@@ -250,14 +292,14 @@ fn with_response(request: &Record, register: &Register) -> Record {
         }
     };
 
-    let mut fitting =
-        possible.into_iter().filter(|operation| !operation.apply(register).is_empty());
-    fitting.next().expect("the model allows a response to every operation")
+    let mut valid_candidates =
+        candidates.into_iter().filter(|operation| !operation.apply(register).is_empty());
+    valid_candidates.next().expect("the model allows a response to every operation")
 }
 
 #[test]
 fn register_histories_are_linearizable_until_a_read_is_corrupted() {
-    let mut found = 0;
+    let mut counterexample_count = 0;
     for seed in 0..60 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut calls = random_history(&mut rng, 40);
@@ -268,7 +310,7 @@ fn register_histories_are_linearizable_until_a_read_is_corrupted() {
         let index = rng.random_range(0..calls.len());
         let (invoked, returned, _) = calls[index].clone();
         calls[index] = (invoked, returned.max(invoked + 1), impossible_read);
-        found += usize::from(counterexample_len(calls) > 0);
+        counterexample_count += usize::from(counterexample_len(calls) > 0);
     }
-    assert_eq!(found, 60);
+    assert_eq!(counterexample_count, 60);
 }

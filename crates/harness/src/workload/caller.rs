@@ -23,7 +23,7 @@ const THEFTS_PER_MILLE: u32 = 12;
 const LOGOUTS_PER_MILLE: u32 = 2;
 
 /// The longest time that a caller waits before it abandons a call to simulate a lost response.
-const LOST_AFTER_MS_MAX: u64 = 12;
+const LOST_REPLY_TIMEOUT_MS_MAX: u64 = 12;
 
 /// If more than this passes from the start of one successful rotation to the end of the next, the
 /// cluster may have detected an outage in between, which restarts the grace.
@@ -89,13 +89,13 @@ impl Caller {
 
     async fn run_scenario(&mut self, mut family: OwnedFamily) {
         let roll = self.rng.random_range(0..1_000);
-        let thieves = TENANTS[family.tenant].has_thieves;
+        let has_thieves = TENANTS[family.tenant].has_thieves;
         let status = if roll < LOST_REPLIES_PER_MILLE {
             self.lose_reply(&mut family).await
-        } else if roll < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE && !thieves {
+        } else if roll < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE && !has_thieves {
             self.stampede(&mut family).await
         } else if roll < LOST_REPLIES_PER_MILLE + THEFTS_PER_MILLE
-            && thieves
+            && has_thieves
             && !family.spent.is_empty()
         {
             // Leave the family idle until its grace has expired; `run` then simulates the theft.
@@ -116,7 +116,8 @@ impl Caller {
             FamilyStatus::Active => self.families.push(family),
             FamilyStatus::Ended if self.workload.is_stopped() => {}
             FamilyStatus::Ended => {
-                let new = self.workload.create(self.client(0), family.tenant, family.roots).await;
+                let new =
+                    self.workload.create_family(self.client(0), family.tenant, family.roots).await;
                 self.families.extend(new.ok());
             }
         }
@@ -124,7 +125,7 @@ impl Caller {
 
     async fn rotate(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
         let invoked = Instant::now();
-        let (seen, token) = self.present(family).await;
+        let (seen, token) = self.present_newest_token(family).await;
         // A success extends the period without an outage, or starts a new one after a long gap.
         if token.is_some() {
             if self.outage_free.end.elapsed() > OUTAGE_THRESHOLD {
@@ -139,22 +140,23 @@ impl Caller {
     /// Simulates a lost response: abandons a rotation after a very short timeout, and retries it
     /// through another client with the same request id.
     async fn lose_reply(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
-        let request = RequestId(self.rng.random());
-        let reply_timeout = Duration::from_millis(self.rng.random_range(0..LOST_AFTER_MS_MAX));
+        let request_id = RequestId(self.rng.random());
+        let reply_timeout =
+            Duration::from_millis(self.rng.random_range(0..LOST_REPLY_TIMEOUT_MS_MAX));
         let Workload { tenants, recorder, .. } = &*self.workload;
         let tenant = &tenants[family.tenant];
         let token = &family.token;
-        let rotate = |client| calls::rotate(client, tenant, token, &family.roots, request);
+        let rotate = |client| calls::rotate(client, tenant, token, &family.roots, request_id);
 
         let invoked = recorder.invoke();
         let owner = history::Caller::Owner;
         if let Ok((seen, _)) = timeout(reply_timeout, rotate(self.client(0))).await {
             // The response did arrive, so the retry must return the same result.
-            recorder.rotation(invoked, &family.key, token.generation(), owner, seen);
+            recorder.record_rotation(invoked, &family.key, token.generation(), owner, seen);
         }
 
         let (seen, successor) = rotate(self.client(1)).await;
-        recorder.rotation(invoked, &family.key, token.generation(), owner, seen.clone());
+        recorder.record_rotation(invoked, &family.key, token.generation(), owner, seen.clone());
         apply_response(family, seen, successor)
     }
 
@@ -166,14 +168,14 @@ impl Caller {
         };
 
         let callers = (0..workload.plan.stampede).map(|n| {
-            let client = &workload.pinned[n % workload.pinned.len()];
-            let request = RequestId(self.rng.random());
+            let client = &workload.pinned_clients[n % workload.pinned_clients.len()];
+            let request_id = RequestId(self.rng.random());
             rotate_and_record(
                 &workload,
                 client,
                 family,
                 &family.token,
-                request,
+                request_id,
                 history::Caller::Owner,
             )
         });
@@ -193,16 +195,16 @@ impl Caller {
         // unless the cluster has since been available long enough for the grace to expire.
         let may_have_grace =
             self.outage_free.end < self.outage_free.start.max(unused_since) + RESTARTED_GRACE_MAX;
-        let beyond_grace = family.spent.len() - usize::from(may_have_grace);
-        if beyond_grace == 0 {
+        let stealable_count = family.spent.len() - usize::from(may_have_grace);
+        if stealable_count == 0 {
             return self.families.push(family);
         }
 
-        let stolen = self.rng.random_range(0..beyond_grace);
-        let Some(stolen) = family.spent.get(stolen).cloned() else { return };
-        let owner_too = self.rng.random_bool(0.5);
-        let thief = RequestId(self.rng.random());
-        let owner = RequestId(self.rng.random());
+        let stolen_index = self.rng.random_range(0..stealable_count);
+        let Some(stolen) = family.spent.get(stolen_index).cloned() else { return };
+        let owner_rotates = self.rng.random_bool(0.5);
+        let thief_request_id = RequestId(self.rng.random());
+        let owner_request_id = RequestId(self.rng.random());
 
         let workload = &self.workload;
         let theft = rotate_and_record(
@@ -210,16 +212,16 @@ impl Caller {
             self.client(1),
             &family,
             &stolen,
-            thief,
+            thief_request_id,
             history::Caller::Thief,
         );
-        let (theft, rotation) = if owner_too {
+        let (theft, rotation) = if owner_rotates {
             let rotation = rotate_and_record(
                 workload,
                 self.client(0),
                 &family,
                 &family.token,
-                owner,
+                owner_request_id,
                 history::Caller::Owner,
             );
             let (theft, rotation) = tokio::join!(theft, rotation);
@@ -236,7 +238,7 @@ impl Caller {
             // The family should be revoked now. Record what the owner's next refresh returns, and
             // replace the family.
             _ => {
-                self.present(&family).await;
+                self.present_newest_token(&family).await;
                 FamilyStatus::Ended
             }
         };
@@ -253,19 +255,22 @@ impl Caller {
         let token = by_token.then_some(&family.token);
         let position =
             calls::revoke_family(self.client(0), &family.key, token, &family.roots).await;
-        self.workload.recorder.revocation(invoked, target, position);
+        self.workload.recorder.record_revocation(invoked, target, position);
         if position.is_some() { FamilyStatus::Ended } else { FamilyStatus::Active }
     }
 
     /// Refreshes with the family's newest token under a new request id, and records the response.
-    async fn present(&mut self, family: &OwnedFamily) -> (ObservedRotation, Option<RefreshToken>) {
-        let request = RequestId(self.rng.random());
+    async fn present_newest_token(
+        &mut self,
+        family: &OwnedFamily,
+    ) -> (ObservedRotation, Option<RefreshToken>) {
+        let request_id = RequestId(self.rng.random());
         rotate_and_record(
             &self.workload,
             self.client(0),
             family,
             &family.token,
-            request,
+            request_id,
             history::Caller::Owner,
         )
         .await
@@ -284,13 +289,13 @@ async fn rotate_and_record(
     client: &Client,
     family: &OwnedFamily,
     token: &RefreshToken,
-    request: RequestId,
+    request_id: RequestId,
     caller: history::Caller,
 ) -> (ObservedRotation, Option<RefreshToken>) {
     let invoked = workload.recorder.invoke();
     let tenant = &workload.tenants[family.tenant];
-    let response = calls::rotate(client, tenant, token, &family.roots, request).await;
-    workload.recorder.rotation(
+    let response = calls::rotate(client, tenant, token, &family.roots, request_id).await;
+    workload.recorder.record_rotation(
         invoked,
         &family.key,
         token.generation(),

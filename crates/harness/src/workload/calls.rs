@@ -36,18 +36,18 @@ pub(crate) async fn create_family(
     tenant: &TenantId,
     roots: &Roots,
 ) -> Result<(RefreshToken, Position)> {
-    let mut new = NewFamily::new(&roots.subject, &roots.client);
+    let mut request = NewFamily::new(&roots.subject, &roots.client);
     if let Some(device) = &roots.device {
-        new = new.device(device);
+        request = request.device(device);
     }
-    let issued = client.tenant(tenant)?.create_family(new, CALL_TIMEOUT).await?;
+    let issued = client.tenant(tenant)?.create_family(request, CALL_TIMEOUT).await?;
     Ok((issued.token, issued.position))
 }
 
 /// The kind of the records that store codes.
 const CODE_KIND: &str = "code";
 /// The name of the precondition that binds an authorization code to its OAuth client.
-const CODE_CLIENT: &str = "client_id";
+const CLIENT_PRECONDITION: &str = "client_id";
 /// How long a code may be redeemed.
 const CODE_LIFETIME: Duration = Duration::from_secs(120);
 
@@ -59,13 +59,13 @@ pub(crate) async fn put_code(
     code: &str,
     roots: &Roots,
 ) -> Option<Position> {
-    let new = NewRecord::new(CODE_KIND, digest(code))
+    let request = NewRecord::new(CODE_KIND, digest(code))
         .create_only()
         .lifetime(CODE_LIFETIME)
         .subject(&roots.subject)
         .client(&roots.client)
-        .precondition(CODE_CLIENT, roots.client.as_str());
-    let put = client.tenant(tenant).ok()?.put_record(new, CALL_TIMEOUT).await;
+        .precondition(CLIENT_PRECONDITION, roots.client.as_str());
+    let put = client.tenant(tenant).ok()?.put_record(request, CALL_TIMEOUT).await;
     put.ok().map(|put| put.position)
 }
 
@@ -79,17 +79,18 @@ pub(crate) async fn redeem(
     as_client: &str,
     revoke_on_replay: bool,
 ) -> (RedemptionOutcome, Position) {
-    let mut code = Consumption::new(CODE_KIND, digest(code)).precondition(CODE_CLIENT, as_client);
+    let mut consumption =
+        Consumption::new(CODE_KIND, digest(code)).precondition(CLIENT_PRECONDITION, as_client);
     if revoke_on_replay {
-        code = code.revoke_on_replay();
+        consumption = consumption.revoke_on_replay();
     }
-    let mut new = NewFamily::new(&roots.subject, as_client).code(code);
+    let mut request = NewFamily::new(&roots.subject, as_client).code(consumption);
     if let Some(device) = &roots.device {
-        new = new.device(device);
+        request = request.device(device);
     }
 
     let response = match client.tenant(tenant) {
-        Ok(client) => client.create_family(new, CALL_TIMEOUT).await,
+        Ok(tenant_client) => tenant_client.create_family(request, CALL_TIMEOUT).await,
         Err(error) => Err(error),
     };
 
@@ -142,8 +143,8 @@ pub(crate) async fn rotate(
 
 fn classify_rotation(rotation: Rotation) -> (ObservedRotation, Option<RefreshToken>) {
     match rotation {
-        Rotation::Rotated(issued) => with_token(ObservedRotation::Rotated, issued),
-        Rotation::Replayed(issued) => with_token(ObservedRotation::Replayed, issued),
+        Rotation::Rotated(issued) => observe_successor(ObservedRotation::Rotated, issued),
+        Rotation::Replayed(issued) => observe_successor(ObservedRotation::Replayed, issued),
         Rotation::Superseded { head, .. } => (ObservedRotation::Superseded { head }, None),
         Rotation::Refused(Refusal::Reused(reuse)) => {
             (ObservedRotation::Reused { revoked: reuse.revoked }, None)
@@ -155,8 +156,8 @@ fn classify_rotation(rotation: Rotation) -> (ObservedRotation, Option<RefreshTok
     }
 }
 
-fn with_token(
-    seen: fn(Successor) -> ObservedRotation,
+fn observe_successor(
+    to_observation: fn(Successor) -> ObservedRotation,
     issued: Issued,
 ) -> (ObservedRotation, Option<RefreshToken>) {
     let text = issued.token.expose();
@@ -170,7 +171,7 @@ fn with_token(
         digest: presented.digest,
         position: issued.position,
     };
-    (seen(successor), Some(issued.token))
+    (to_observation(successor), Some(issued.token))
 }
 
 /// Revokes one family, by `token` if given and otherwise by its id. Returns the position of the

@@ -27,16 +27,22 @@ pub(crate) async fn run(workload: Arc<Workload>) {
         number += 1;
 
         let user = workload.users[rng.random_range(0..workload.users.len())].clone();
-        let Ok((tenant, roots)) = workload.roots(&user, &mut rng) else { continue };
+        let Ok((tenant, roots)) = workload.random_roots(&user, &mut rng) else { continue };
         let code = format!("{}-{number}", workload.plan.seed);
-        let stolen = rng.random_ratio(1, STOLEN_ONE_IN);
-        exercise_code(&workload, tenant, roots, &code, stolen).await;
+        let is_stolen = rng.random_ratio(1, STOLEN_ONE_IN);
+        exercise_code(&workload, tenant, roots, &code, is_stolen).await;
     }
 }
 
-async fn exercise_code(workload: &Workload, tenant: usize, roots: Roots, code: &str, stolen: bool) {
-    let id = &workload.tenants[tenant];
-    if calls::put_code(&workload.clients[0], id, code, &roots).await.is_none() {
+async fn exercise_code(
+    workload: &Workload,
+    tenant: usize,
+    roots: Roots,
+    code: &str,
+    is_stolen: bool,
+) {
+    let tenant_id = &workload.tenants[tenant];
+    if calls::put_code(&workload.clients[0], tenant_id, code, &roots).await.is_none() {
         return;
     }
 
@@ -49,13 +55,13 @@ async fn exercise_code(workload: &Workload, tenant: usize, roots: Roots, code: &
     });
     redemptions.extend(join_all(attempts).await);
 
-    let redeemed =
+    let is_redeemed =
         redemptions.iter().any(|redemption| matches!(redemption.seen, RedemptionOutcome::First(_)));
-    if redeemed && stolen {
+    if is_redeemed && is_stolen {
         redemptions.push(redeem(workload, 1, tenant, &roots, code, Redeemer::Thief).await);
     }
 
-    workload.recorder.code(CodeHistory { tenant: id.clone(), roots, redemptions });
+    workload.recorder.record_code(CodeHistory { tenant: tenant_id.clone(), roots, redemptions });
 }
 
 async fn redeem(
@@ -66,20 +72,21 @@ async fn redeem(
     code: &str,
     by: Redeemer,
 ) -> Redemption {
-    let client = &workload.pinned[nth % workload.pinned.len()];
+    let client = &workload.pinned_clients[nth % workload.pinned_clients.len()];
     let as_client = match by {
         Redeemer::OtherClient => OTHER_CLIENT,
         Redeemer::Client | Redeemer::Thief => roots.client.as_str(),
     };
-    let revoke = by == Redeemer::Thief;
+    let revoke_on_replay = by == Redeemer::Thief;
 
     let recorder = &workload.recorder;
     let invoked = recorder.invoke();
-    let id = &workload.tenants[tenant];
-    let (seen, position) = calls::redeem(client, id, code, roots, as_client, revoke).await;
+    let tenant_id = &workload.tenants[tenant];
+    let (seen, position) =
+        calls::redeem(client, tenant_id, code, roots, as_client, revoke_on_replay).await;
 
     if let (RedemptionOutcome::First(key), Redeemer::Client) = (&seen, by) {
-        recorder.created(invoked, key.clone(), roots.clone(), position);
+        recorder.record_creation(invoked, key.clone(), roots.clone(), position);
     }
-    recorder.redemption(invoked, by, seen)
+    recorder.finish_redemption(invoked, by, seen)
 }

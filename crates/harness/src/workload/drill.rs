@@ -72,10 +72,10 @@ impl Drill {
         recorder: Recorder,
         notify: impl Fn(DrillProgress),
     ) -> Result<Self> {
-        let kills = async |cluster: &mut Cluster| {
+        let inject_kills = async |cluster: &mut Cluster| {
             kill_periodically(&plan, cluster, &recorder, &notify).await
         };
-        Self::run_while(plan.clone(), cluster, recorder.clone(), &notify, kills).await
+        Self::run_while(plan.clone(), cluster, recorder.clone(), &notify, inject_kills).await
     }
 
     /// Runs a plan with `inject_faults` in place of the planned kills. The workload stops when
@@ -89,32 +89,32 @@ impl Drill {
         inject_faults: impl AsyncFnOnce(&mut Cluster) -> Result<u32>,
     ) -> Result<Self> {
         let clients = cluster.callers().await?;
-        let pinned = cluster.pinned()?;
+        let pinned = cluster.pinned_clients()?;
         let workload = Workload::new(plan, clients, pinned, recorder.clone())?;
 
         let started = Instant::now();
-        let shares = workload.setup().await.context("setup failed")?;
+        let families_by_caller = workload.setup().await.context("setup failed")?;
         notify(DrillProgress::Ready {
             families: recorder.totals().created,
             took: started.elapsed(),
         });
 
-        let running = tokio::spawn(Arc::clone(&workload).run(shares));
-        let killed = inject_faults(cluster).await;
+        let workload_task = tokio::spawn(Arc::clone(&workload).run(families_by_caller));
+        let faults_result = inject_faults(cluster).await;
         workload.stop();
-        let unavailable = recorder.gap_end();
-        let newest = running.await.context("the workload panicked")??;
-        let leader_kills = killed?;
+        let unavailable = recorder.stop_gap_measurement();
+        let newest_tokens = workload_task.await.context("the workload panicked")??;
+        let leader_kills = faults_result?;
 
         cluster.wait_ready(RECOVERY_TIMEOUT).await?;
         let totals = recorder.totals();
         let history = recorder.take();
         notify(DrillProgress::Surveying { families: history.families.len() });
-        let nodes = survey::survey(cluster, &history, &newest).await;
-        let checked = nodes.map(|nodes| (check_history(&history, &nodes), nodes));
+        let nodes = survey::survey(cluster, &history, &newest_tokens).await;
+        let check_result = nodes.map(|nodes| (check_history(&history, &nodes), nodes));
         // Restore the history before returning any error, so that the caller can still read it.
         recorder.restore(history);
-        let (verdict, nodes) = checked?;
+        let (verdict, nodes) = check_result?;
         let digests_equal = verdict.digests_equal(&nodes);
         Ok(Self { totals, leader_kills, unavailable, digests_equal, verdict })
     }
@@ -132,9 +132,9 @@ async fn kill_periodically(
     let mut kills = 0;
     if let Some(interval) = plan.kill_interval {
         // The first kill comes within 40 % of the run, so that short runs include one too.
-        let mut next = Instant::now() + interval.min(plan.duration * 2 / 5);
-        while kills == 0 || next + plan.downtime + TIME_AFTER_KILL_MIN < end {
-            sleep_until(next).await;
+        let mut next_kill_at = Instant::now() + interval.min(plan.duration * 2 / 5);
+        while kills == 0 || next_kill_at + plan.downtime + TIME_AFTER_KILL_MIN < end {
+            sleep_until(next_kill_at).await;
             let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
             let victims = match plan.kill {
                 Kill::Leader => vec![leader],
@@ -143,7 +143,7 @@ async fn kill_periodically(
             let names: Vec<&str> = victims.iter().map(|node| cluster.name(*node)).collect();
             let node = names.join(", ");
 
-            recorder.gap_start();
+            recorder.start_gap_measurement();
             cluster.kill_together(&victims).await?;
             kills += 1;
             notify(DrillProgress::Killed { node: node.clone() });
@@ -155,8 +155,8 @@ async fn kill_periodically(
             for victim in victims {
                 cluster.wait_node_ready(victim, Instant::now() + RECOVERY_TIMEOUT).await?;
             }
-            notify(DrillProgress::Recovered { node, unavailable: recorder.gap_end() });
-            next = Instant::now() + interval;
+            notify(DrillProgress::Recovered { node, unavailable: recorder.stop_gap_measurement() });
+            next_kill_at = Instant::now() + interval;
         }
     }
 

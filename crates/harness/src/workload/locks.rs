@@ -61,17 +61,17 @@ async fn contend(workload: &Workload, number: usize) {
         if let Some(previous_fence) = previous_fence.replace(lease.fence())
             && rng.random_ratio(1, STALE_WRITE_ONE_IN)
         {
-            write(workload, &tenant, &lock, previous_fence).await;
+            write_guarded_record(workload, &tenant, &lock, previous_fence).await;
         }
-        write(workload, &tenant, &lock, lease.fence()).await;
+        write_guarded_record(workload, &tenant, &lock, lease.fence()).await;
 
-        let work = if rng.random_ratio(1, LONG_HOLD_ONE_IN) {
+        let work_duration = if rng.random_ratio(1, LONG_HOLD_ONE_IN) {
             LEASE_TTL * 3 / 2
         } else {
             Duration::from_millis(rng.random_range(1..HOLD_MS_MAX))
         };
-        let held = hold(|| lease.is_held(), work).await;
-        workload.recorder.hold(Hold { lock: lock.clone(), fence: lease.fence(), held });
+        let held = hold(|| lease.is_held(), work_duration).await;
+        workload.recorder.record_hold(Hold { lock: lock.clone(), fence: lease.fence(), held });
 
         // Release two leases in three explicitly, and just drop the third.
         if !rng.random_ratio(1, 3) {
@@ -82,7 +82,7 @@ async fn contend(workload: &Workload, number: usize) {
 }
 
 /// Writes the guarded record, on condition that the lock is held with this fence.
-async fn write(workload: &Workload, tenant: &Tenant, lock: &LockName, fence: Fence) {
+async fn write_guarded_record(workload: &Workload, tenant: &Tenant, lock: &LockName, fence: Fence) {
     let record = NewRecord::new(RECORD_KIND, digest(lock.as_str())).value(fence.0.to_string());
     let transaction = tenant.transact().when(When::lock_held(lock, fence));
     let invoked = Tick::now();
@@ -93,7 +93,12 @@ async fn write(workload: &Workload, tenant: &Tenant, lock: &LockName, fence: Fen
 
     let call = Call::since(invoked);
     let written = written_version(&result);
-    workload.recorder.guarded(GuardedWrite { lock: lock.clone(), fence, call, written });
+    workload.recorder.record_guarded_write(GuardedWrite {
+        lock: lock.clone(),
+        fence,
+        call,
+        written,
+    });
 }
 
 fn written_version(result: &Transacted) -> Option<GuardedVersion> {
@@ -107,8 +112,8 @@ fn written_version(result: &Transacted) -> Option<GuardedVersion> {
 
 /// Simulates work for `work_duration`, or until the lock is lost. Returns the interval in which the
 /// lock was known to be held, or `None` if it was lost before the work began.
-async fn hold(is_held: impl Fn() -> bool, work: Duration) -> Option<Call> {
-    let end = Instant::now() + work;
+async fn hold(is_held: impl Fn() -> bool, work_duration: Duration) -> Option<Call> {
+    let end = Instant::now() + work_duration;
     let mut held = None::<Call>;
     loop {
         // Read the clock before checking the lease. If the check succeeds, the lock was also held

@@ -48,20 +48,20 @@ impl ResourceServer {
         let tick = Tick::now();
         let view = &self.views[tenant];
 
-        let before = Position(position.0.saturating_sub(1));
-        let claims = |subject| Claims { subject, position: Some(before), ..Claims::default() };
-        let revoked = claims(Some(subject.as_str()));
-        let bystander = claims(Some(BYSTANDER));
+        let issued_at = Position(position.0.saturating_sub(1));
+        let claims = |subject| Claims { subject, position: Some(issued_at), ..Claims::default() };
+        let revoked_claims = claims(Some(subject.as_str()));
+        let bystander_claims = claims(Some(BYSTANDER));
 
         let mut wrongly_allowed = 0;
         let denied_after = loop {
             // Read the staleness before checking the claims. The view only advances, so the check
             // sees a view that is at least that recent.
             let now = Instant::now();
-            let newer = view.staleness().is_some_and(|age| now - age > acknowledged);
-            match view.check(&revoked) {
+            let must_know_revocation = view.staleness().is_some_and(|age| now - age > acknowledged);
+            match view.check(&revoked_claims) {
                 Verdict::Denied(_) => break Some(acknowledged.elapsed()),
-                Verdict::Active => wrongly_allowed += u64::from(newer),
+                Verdict::Active => wrongly_allowed += u64::from(must_know_revocation),
                 Verdict::Stale(_) => {}
             }
 
@@ -71,7 +71,7 @@ impl ResourceServer {
             sleep(VIEW_POLL_INTERVAL).await;
         };
 
-        let wrongly_denied = matches!(view.check(&bystander), Verdict::Denied(_));
+        let wrongly_denied = matches!(view.check(&bystander_claims), Verdict::Denied(_));
         let tenant = workload.tenants[tenant].clone();
         ViewDelay {
             tenant,

@@ -41,7 +41,7 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) 
         let invoked = workload.recorder.invoke();
         // After an error the outcome is unknown, which the history records as `None`.
         let position = tenant.revoke_where(cut, CALL_TIMEOUT).await.ok();
-        workload.recorder.revocation(invoked, target, position);
+        workload.recorder.record_revocation(invoked, target, position);
 
         // For an acknowledged logout on all devices, measure when the view denies the user.
         if let (Some(position), None) = (position, device) {
@@ -50,7 +50,7 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) 
             view_checks.spawn(async move {
                 let delay =
                     resource.await_denial(&workload, user.tenant, user.subject, position).await;
-                workload.recorder.view_delay(delay);
+                workload.recorder.record_view_delay(delay);
             });
         }
     }

@@ -125,16 +125,16 @@ fn check_target(
     match (response.identity, member) {
         (None, None) => Ok(None),
         (None, Some((node, _))) => Err(JoinError::LostDisk { address, node: *node }),
-        (Some(found), _) if found.cluster != invitation.cluster => {
-            Err(JoinError::OtherCluster { address, cluster: found.cluster })
+        (Some(identity), _) if identity.cluster != invitation.cluster => {
+            Err(JoinError::OtherCluster { address, cluster: identity.cluster })
         }
-        (Some(found), Some((node, _))) if found.node == *node => {
+        (Some(identity), Some((node, _))) if identity.node == *node => {
             Err(JoinError::AlreadyMember { address, node: *node })
         }
-        (Some(found), _) if response.formed => {
-            Err(JoinError::WasMember { address, node: found.node })
+        (Some(identity), _) if response.formed => {
+            Err(JoinError::WasMember { address, node: identity.node })
         }
         // An earlier attempt assigned this id, but was interrupted before the node became a member.
-        (Some(found), _) => Ok(Some(found.node)),
+        (Some(identity), _) => Ok(Some(identity.node)),
     }
 }

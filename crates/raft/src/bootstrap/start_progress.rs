@@ -164,8 +164,8 @@ impl StartProgress {
                     format!("it can't resolve {names}: check --join and the name servers")
                 });
 
-                let all = [Some(summary), unresolved, missing, foreign, state.refusal];
-                all.into_iter().flatten().collect::<Vec<_>>().join("; ")
+                let parts = [Some(summary), unresolved, missing, foreign, state.refusal];
+                parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
             }
         }
     }
@@ -189,14 +189,14 @@ impl StartProgress {
             let members = self.validate_members(members)?;
 
             let mut states = self.state.subscribe();
-            let opened = states.wait_for(|state| state.phase != Phase::Opening);
-            if timeout_at(deadline, opened).await.is_err() {
+            let wait_until_open = states.wait_for(|state| state.phase != Phase::Opening);
+            if timeout_at(deadline, wait_until_open).await.is_err() {
                 return Err(InitError::DeadlineExceeded(self.not_ready_reason()));
             }
 
             // Read the counter before submitting, so that no refusal of this request is missed.
-            let before = states.borrow_and_update().refusals;
-            let _waiting = self.submit_request(&members)?;
+            let earlier_refusals = states.borrow_and_update().refusals;
+            let _waiter_guard = self.submit_request(&members)?;
 
             loop {
                 let current = states.borrow_and_update().clone();
@@ -208,7 +208,9 @@ impl StartProgress {
                 if let Phase::Started(_) = current.phase {
                     return Err(InitError::Started);
                 }
-                if let Some(message) = current.refusal.filter(|_| current.refusals > before) {
+                if let Some(message) =
+                    current.refusal.filter(|_| current.refusals > earlier_refusals)
+                {
                     return Err(InitError::Refused(message));
                 }
 
@@ -238,9 +240,10 @@ impl StartProgress {
 
     /// Validates and sorts the member list; see [`StartProgress::init`].
     fn validate_members(&self, members: &[String]) -> Result<Vec<String>, InitError> {
-        let named = if members.is_empty() { &self.flags.join } else { members };
-        let named = if named.is_empty() { std::slice::from_ref(&self.own_address) } else { named };
-        let flags = Flags { expect: 0, join: named.to_vec() };
+        let requested = if members.is_empty() { &self.flags.join } else { members };
+        let requested =
+            if requested.is_empty() { std::slice::from_ref(&self.own_address) } else { requested };
+        let flags = Flags { expect: 0, join: requested.to_vec() };
         let list = sorted_addresses(&flags, &self.own_address);
 
         let invalid = |message: String| Err(InitError::Members(message));
@@ -300,7 +303,7 @@ impl StartProgress {
         if request.members.is_none() {
             request.members = Some(members.to_vec());
             // An earlier request's refusal doesn't apply to this request.
-            self.change(|state| state.refusal = None);
+            self.update(|state| state.refusal = None);
         }
         request.waiters += 1;
         drop(request);
@@ -338,7 +341,7 @@ impl StartProgress {
         if self.state.borrow().refusal.as_ref() != Some(&message) {
             tracing::warn!(why = message, "the cluster can't be formed yet");
         }
-        self.change(|state| {
+        self.update(|state| {
             state.refusal = Some(message);
             state.refusals += 1;
         });
@@ -352,10 +355,10 @@ impl StartProgress {
     }
 
     /// Updates the state, and notifies watchers if it changed.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut StartState)) {
+    pub(crate) fn update(&self, update: impl FnOnce(&mut StartState)) {
         self.state.send_if_modified(|state| {
             let before = state.clone();
-            change(state);
+            update(state);
             *state != before
         });
     }
@@ -364,7 +367,7 @@ impl StartProgress {
     /// expected `members`, and this node's address sorts first among them.
     pub(super) fn request_discovered(&self, members: Vec<String>) {
         self.request.lock().members = Some(members);
-        self.change(|state| state.refusal = None);
+        self.update(|state| state.refusal = None);
         self.request_submitted.notify_one();
     }
 

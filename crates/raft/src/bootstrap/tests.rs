@@ -24,7 +24,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 
-use super::{BootstrapError, BootstrapOutcome, Flags, StartProgress, form};
+use super::{BootstrapError, BootstrapOutcome, Flags, StartProgress, bootstrap_node};
 use crate::peer::handler::{
     ClusterView, Forwarded, HealthReport, Identity, Introduction, IntroductionResponse,
     IntroductionResult, PeerHandler, ReadIndexError, ReportResponse,
@@ -104,14 +104,15 @@ impl PeerHandler for StubHandler {
 }
 
 /// Returns unused addresses, sorted as the bootstrap sorts them.
-async fn addresses(count: usize) -> Vec<String> {
+async fn free_addresses(count: usize) -> Vec<String> {
     let mut listeners = Vec::new();
     for _ in 0..count {
         listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
     }
-    let mut found: Vec<_> = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
-    found.sort();
-    found
+    let mut sorted: Vec<_> =
+        listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
+    sorted.sort();
+    sorted
 }
 
 fn member(address: &str) -> Member {
@@ -124,19 +125,19 @@ fn flags(addresses: &[String]) -> Flags {
     Flags { expect: addresses.len(), join }
 }
 
-fn open(disk: &MemDisk) -> DataDir {
+fn open_data_dir(disk: &MemDisk) -> DataDir {
     DataDir::open(Arc::new(disk.clone()), Path::new("/data"), ExpectedOwner::default()).unwrap()
 }
 
 /// Returns a disk with a stored `identity` but no log, as a crash during the bootstrap leaves it.
 fn stamped_disk(identity: Identity) -> MemDisk {
     let disk = MemDisk::new();
-    open(&disk).stamp(identity.cluster, identity.node).unwrap();
+    open_data_dir(&disk).stamp(identity.cluster, identity.node).unwrap();
     disk
 }
 
 fn read_stamp(disk: &MemDisk) -> Option<Identity> {
-    open(disk).stamped().map(|s| Identity { cluster: s.cluster, node: s.node })
+    open_data_dir(disk).current_stamp().map(|s| Identity { cluster: s.cluster, node: s.node })
 }
 
 /// A test node that serves only the bootstrap requests of the peer protocol.
@@ -144,7 +145,7 @@ struct Node {
     join_handler: Arc<JoinHandler>,
     server: JoinHandle<()>,
     stop: Option<oneshot::Sender<()>>,
-    names: Arc<FakeResolver>,
+    resolver: Arc<FakeResolver>,
 }
 
 /// A fake DNS resolver with one host name and one SRV name, which resolve to these addresses.
@@ -178,29 +179,33 @@ impl Resolver for FakeResolver {
 impl Node {
     /// Starts a node. `formed` means that it already has a log.
     async fn start(address: &str, disk: &MemDisk, formed: bool) -> Self {
-        static BOOTS: AtomicU64 = AtomicU64::new(1);
-        let boot_id = BOOTS.fetch_add(1, Ordering::Relaxed);
+        static NEXT_BOOT_ID: AtomicU64 = AtomicU64::new(1);
+        let boot_id = NEXT_BOOT_ID.fetch_add(1, Ordering::Relaxed);
         let listener = TcpListener::bind(address).await.unwrap();
-        let join_handler = JoinHandler::new(Arc::new(open(disk)), member(address), formed, boot_id);
+        let join_handler =
+            JoinHandler::new(Arc::new(open_data_dir(disk)), member(address), formed, boot_id);
         let join_handler = Arc::new(join_handler);
 
         let server = PeerServer::<StubHandler>::new(join_handler.clone());
-        let (stop, stopped) = oneshot::channel::<()>();
+        let (stop, stop_rx) = oneshot::channel::<()>();
         let server = tokio::spawn(async move {
-            let stopped = async { drop(stopped.await) };
-            server.serve(TcpListenerStream::new(listener), stopped).await.unwrap();
+            let shutdown = async { drop(stop_rx.await) };
+            server.serve(TcpListenerStream::new(listener), shutdown).await.unwrap();
         });
-        Self { join_handler, server, stop: Some(stop), names: Arc::default() }
+        Self { join_handler, server, stop: Some(stop), resolver: Arc::default() }
     }
 
     /// Runs the bootstrap in the background.
-    fn form(&self, flags: Flags) -> JoinHandle<Result<BootstrapOutcome, BootstrapError>> {
-        self.form_with_progress(flags).1
+    fn spawn_bootstrap(
+        &self,
+        flags: Flags,
+    ) -> JoinHandle<Result<BootstrapOutcome, BootstrapError>> {
+        self.spawn_bootstrap_with_progress(flags).1
     }
 
     /// Runs the bootstrap in a background task. Also returns its [`StartProgress`], through which a
     /// test can submit init requests.
-    fn form_with_progress(
+    fn spawn_bootstrap_with_progress(
         &self,
         flags: Flags,
     ) -> (Arc<StartProgress>, JoinHandle<Result<BootstrapOutcome, BootstrapError>>) {
@@ -208,32 +213,31 @@ impl Node {
         let progress = StartProgress::new(join_handler.member().peer_addr.clone(), flags);
         let shared = progress.clone();
         let connector = Arc::new(TcpConnector);
-        let resolver = self.names.clone();
+        let resolver = self.resolver.clone();
         let clock = Arc::new(crate::time::clock::SystemClock);
 
-        let forming =
-            tokio::spawn(
-                async move { form(&join_handler, connector, resolver, clock, &shared).await },
-            );
-        (progress, forming)
+        let bootstrap_task = tokio::spawn(async move {
+            bootstrap_node(&join_handler, connector, resolver, clock, &shared).await
+        });
+        (progress, bootstrap_task)
     }
 
     /// Makes the node a member of a running cluster with these members.
-    fn run(&self, members: &[(NodeId, String)]) {
+    fn act_as_member(&self, members: &[(NodeId, String)]) {
         let members = members.iter().map(|(id, address)| (*id, member(address))).collect();
-        let known = ClusterView { members, leader: Some(1), ..ClusterView::default() };
+        let view = ClusterView { members, leader: Some(1), ..ClusterView::default() };
         self.join_handler.set_formed();
-        self.join_handler.set_view_source(Arc::new(move || known.clone()));
+        self.join_handler.set_view_source(Arc::new(move || view.clone()));
     }
 
     /// Simulates a crash: aborts the bootstrap task and stops the server, but keeps the disk.
     async fn crash(
         mut self,
-        forming: Option<JoinHandle<Result<BootstrapOutcome, BootstrapError>>>,
+        bootstrap_task: Option<JoinHandle<Result<BootstrapOutcome, BootstrapError>>>,
     ) {
-        if let Some(forming) = forming {
-            forming.abort();
-            let _ = forming.await;
+        if let Some(bootstrap_task) = bootstrap_task {
+            bootstrap_task.abort();
+            let _ = bootstrap_task.await;
         }
 
         self.stop.take().unwrap().send(()).unwrap();
@@ -250,15 +254,15 @@ impl Node {
 }
 
 async fn expect_formed(
-    forming: JoinHandle<Result<BootstrapOutcome, BootstrapError>>,
+    bootstrap_task: JoinHandle<Result<BootstrapOutcome, BootstrapError>>,
 ) -> BootstrapOutcome {
-    timeout(TEST_TIMEOUT, forming).await.unwrap().unwrap().unwrap()
+    timeout(TEST_TIMEOUT, bootstrap_task).await.unwrap().unwrap().unwrap()
 }
 
 async fn expect_failure(
-    forming: JoinHandle<Result<BootstrapOutcome, BootstrapError>>,
+    bootstrap_task: JoinHandle<Result<BootstrapOutcome, BootstrapError>>,
 ) -> BootstrapError {
-    timeout(TEST_TIMEOUT, forming).await.unwrap().unwrap().unwrap_err()
+    timeout(TEST_TIMEOUT, bootstrap_task).await.unwrap().unwrap().unwrap_err()
 }
 
 /// Waits until a condition holds.

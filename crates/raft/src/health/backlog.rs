@@ -37,14 +37,16 @@ impl Backlog {
     fn measure(rows: &dyn ReadTables, now: UnixMs) -> Result<Self, TablesError> {
         let age = |since: Option<UnixMs>| Duration::from_millis(now.since(since.unwrap_or(now)).0);
         let mut revocations = Duration::ZERO;
-        let mut last = None;
+        let mut previous_tenant = None;
         for _ in 0..TENANTS_MAX {
             // The scan wraps around after the last tenant, so stop if it returns the same tenant
             // again.
-            let next = read::next_revocation_sweep(rows, last.as_ref())?;
-            let Some(due) = next.filter(|due| Some(&due.tenant) != last.as_ref()) else { break };
+            let next = read::next_revocation_sweep(rows, previous_tenant.as_ref())?;
+            let Some(due) = next.filter(|due| Some(&due.tenant) != previous_tenant.as_ref()) else {
+                break;
+            };
             revocations = revocations.max(age(read::sweep_due_since(rows, &due)?));
-            last = Some(due.tenant);
+            previous_tenant = Some(due.tenant);
         }
 
         Ok(Self { expiry: age(read::next_expiry_due(rows)?), revocations })
@@ -62,10 +64,10 @@ impl BacklogWatch {
     }
 
     fn record(&self, backlog: Option<Backlog>) {
-        let is_long = backlog
+        let exceeds_limit = backlog
             .is_some_and(|backlog| backlog.expiry.max(backlog.revocations) > BACKLOG_AGE_MAX);
         let mut state = self.0.lock();
-        *state = (backlog, is_long.then(|| state.1.unwrap_or_else(Instant::now)));
+        *state = (backlog, exceeds_limit.then(|| state.1.unwrap_or_else(Instant::now)));
     }
 
     pub(crate) fn trouble(&self) -> Option<Trouble> {

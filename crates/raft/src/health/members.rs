@@ -69,11 +69,11 @@ impl HealthMonitor {
     /// Returns the data that determines how suitable this node is as leader.
     pub(super) fn candidacy(&self, ready: bool) -> Candidacy {
         let priority = self.replica.config().leader_priority;
-        Candidacy { priority, ready, round_trips: self.replica.distances().all() }
+        Candidacy { priority, ready, round_trips: self.replica.distances().round_trips() }
     }
 
     /// Returns the node whose full disk makes the leader refuse writes, if this node knows of one.
-    pub(super) fn writes_refused(&self, leadership: &Leadership) -> Option<NodeId> {
+    pub(super) fn node_blocking_writes(&self, leadership: &Leadership) -> Option<NodeId> {
         let liveness = self.replica.liveness();
         if leadership.is_leader() {
             self.space.full_disk_node()
@@ -83,7 +83,7 @@ impl HealthMonitor {
     }
 
     /// Returns the status of all members. A follower uses the information from its leader.
-    pub(super) fn members(&self, leadership: &Leadership) -> Vec<MemberStatus> {
+    pub(super) fn member_statuses(&self, leadership: &Leadership) -> Vec<MemberStatus> {
         let now = Instant::now();
         let report = self.replica.liveness().leader_report();
         let member_health = |node: NodeId| {
@@ -159,9 +159,9 @@ impl HealthMonitor {
 
         // The leader may be a member that was added while this node had no contact.
         let mut leader_hints = leader_hints.into_iter().flatten();
-        let unknown = leader_hints
+        let unlisted_leader = leader_hints
             .find(|(node, _)| *node != self.replica.id() && !leadership.has_member(*node));
-        if let Some((leader, member)) = unknown {
+        if let Some((leader, member)) = unlisted_leader {
             self.query_leader(leader, &member).await;
         }
     }
@@ -169,7 +169,7 @@ impl HealthMonitor {
     /// Sends a health report to `node`, and records whether it responded. If `node` is not the
     /// leader, returns the leader to which it redirects.
     async fn query_leader(&self, node: NodeId, member: &Member) -> Option<(NodeId, Member)> {
-        let response = self.replica.peers().report(node, member, self.own_report()).await;
+        let response = self.replica.peers().send_report(node, member, self.own_report()).await;
         let now = Instant::now();
         match response {
             Ok(ReportResponse { cluster, .. }) => {

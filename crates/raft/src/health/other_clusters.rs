@@ -52,18 +52,23 @@ impl HealthMonitor {
     }
 
     async fn search(&self, client: &JoinClient) {
-        let has_older_cluster =
-            |all: &[Trouble]| all.iter().any(|trouble| trouble.kind == TroubleKind::OlderCluster);
-        let mut missed = 0;
+        let has_older_cluster = |troubles: &[Trouble]| {
+            troubles.iter().any(|trouble| trouble.kind == TroubleKind::OlderCluster)
+        };
+        let mut consecutive_misses = 0;
         loop {
-            let found = self.probe_join_addresses(client).await;
-            missed = if has_older_cluster(&found) { 0 } else { missed + 1 };
+            let detected = self.probe_join_addresses(client).await;
+            consecutive_misses =
+                if has_older_cluster(&detected) { 0 } else { consecutive_misses + 1 };
 
             // Keep reporting an older cluster until it has been missing several times in a row.
             {
-                let mut known = self.other_clusters.lock();
-                if missed == 0 || missed >= MISSED_PROBES_MAX || !has_older_cluster(&known) {
-                    *known = found;
+                let mut reported = self.other_clusters.lock();
+                if consecutive_misses == 0
+                    || consecutive_misses >= MISSED_PROBES_MAX
+                    || !has_older_cluster(&reported)
+                {
+                    *reported = detected;
                 }
             }
 
@@ -75,14 +80,14 @@ impl HealthMonitor {
     /// Refuses new logins as soon as any member reports an older cluster, without waiting for this
     /// node's own search. Accepts logins again once the reports have stopped.
     async fn watch_member_reports(&self, client: &JoinClient) {
-        let mut last_found = Vec::new();
-        let mut last_found_at = Instant::now();
+        let mut previous_reports = Vec::new();
+        let mut last_reported_at = Instant::now();
         loop {
             sleep(REPORT_POLL_INTERVAL).await;
-            let found = self.older_clusters();
-            if !found.is_empty() {
-                last_found_at = Instant::now();
-            } else if last_found_at.elapsed() > LOGIN_REFUSAL_DURATION
+            let reports = self.older_clusters();
+            if !reports.is_empty() {
+                last_reported_at = Instant::now();
+            } else if last_reported_at.elapsed() > LOGIN_REFUSAL_DURATION
                 && self.writes.accept_logins()
             {
                 tracing::warn!(
@@ -91,9 +96,9 @@ impl HealthMonitor {
                 );
             }
 
-            if found != last_found {
-                self.refuse_logins_if_any(&found, client).await;
-                last_found = found;
+            if reports != previous_reports {
+                self.refuse_logins_if_any(&reports, client).await;
+                previous_reports = reports;
             }
         }
     }
@@ -106,19 +111,19 @@ impl HealthMonitor {
 
     /// Refuses new logins if `older_clusters` is not empty. Also persists the decision that this
     /// cluster is a duplicate, if it has been made.
-    async fn refuse_logins_if_any(&self, found: &[Trouble], client: &JoinClient) {
-        if let Some(first) = found.first() {
+    async fn refuse_logins_if_any(&self, older_clusters: &[Trouble], client: &JoinClient) {
+        if let Some(first) = older_clusters.first() {
             self.writes.refuse_logins(first.description.as_str().into());
-            if self.replica.yielded().older_cluster().is_none() {
-                self.yield_with_members(client).await;
+            if self.replica.yield_state().older_cluster().is_none() {
+                self.adopt_duplicate_decision(client).await;
             }
         }
-        self.replica.yielded().store().await;
+        self.replica.yield_state().store().await;
     }
 
     /// Asks all members whether they consider this cluster a duplicate of an older one, and adopts
     /// that decision. The decision then survives the loss of the member that made it.
-    async fn yield_with_members(&self, client: &JoinClient) {
+    async fn adopt_duplicate_decision(&self, client: &JoinClient) {
         let members = self.replica.peers().addresses().all();
         let responses =
             join_all(members.iter().map(|address| client.probe(address, PROBE_TIMEOUT))).await;
@@ -132,14 +137,14 @@ impl HealthMonitor {
             .filter_map(|response| response.view.yielded_to)
             .find(|older| !self.replica.config().other_clusters.contains(older));
         if let Some(older) = older {
-            self.replica.yielded().yield_to(older);
+            self.replica.yield_state().yield_to(older);
         }
     }
 
     /// Returns whether this node has been able to serve a linearizable read since it started. Until
     /// then, its state may be incomplete.
     fn has_served(&self) -> bool {
-        self.reads.last_proof().0.is_some()
+        self.reads.readiness_times().0.is_some()
     }
 
     fn has_no_logins(&self) -> bool {
@@ -165,7 +170,7 @@ impl HealthMonitor {
     /// Returns whether this cluster must stop accepting logins in favour of `cluster`. That cluster
     /// must be older. It must also be serving tenants, or have a leader while this cluster is
     /// empty.
-    fn yields_to(&self, cluster: ClusterId, other: &ClusterView) -> bool {
+    fn must_defer_to(&self, cluster: ClusterId, other: &ClusterView) -> bool {
         // An older release doesn't report its age.
         let Some(begins_at) = other.begins_at else { return false };
         let base = self.replica.progress().base.load(Ordering::Acquire);
@@ -190,16 +195,16 @@ impl HealthMonitor {
             return None;
         }
 
-        let is_younger = self.yields_to(cluster, &response.view);
+        let must_defer = self.must_defer_to(cluster, &response.view);
         // A position base of 0 means that this cluster was neither restored nor recovered.
-        let is_duplicate = is_younger
+        let is_duplicate = must_defer
             && self.replica.progress().base.load(Ordering::Acquire) == 0
             && (response.view.has_logins || self.has_no_logins());
         if is_duplicate {
-            self.replica.yielded().yield_to(cluster);
+            self.replica.yield_state().yield_to(cluster);
         }
 
-        if is_duplicate || !is_younger {
+        if is_duplicate || !must_defer {
             let message =
                 format!("{address}, listed in join, belongs to another cluster, {cluster}");
             let advice = "stop the unwanted cluster, or correct join";

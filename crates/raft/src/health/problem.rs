@@ -252,55 +252,58 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
     let voters = || status.members.iter().filter(|member| member.voter);
     let reachable = voters().filter(|member| member.health.silent_ms.is_none());
     let has_majority = reachable.count() * 2 > voters().count();
-    let members = status.members.iter().filter(|member| member.id != status.node);
-    let members = members.filter_map(|member| {
+    let other_members = status.members.iter().filter(|member| member.id != status.node);
+    let member_problems = other_members.filter_map(|member| {
         let node = member.id;
-        let skewed = |ms: &i64| ms.unsigned_abs() > millis(config.clock_skew_max);
+        let is_skewed = |ms: &i64| ms.unsigned_abs() > millis(config.clock_skew_max);
         if let Some(silent_ms) = member.health.silent_ms {
             let addr = member.member.peer_addr.clone();
             let silent = Duration::from_millis(silent_ms);
             return Some(Problem::MemberSilent { node, addr, silent, has_majority });
         }
 
-        let behind = member.health.lag_entries.filter(|lag| *lag > LAG_ENTRIES_MAX);
-        let behind = behind.map(|lag| Problem::MemberBehind { node, lag });
-        let clock = member.health.clock_skew_ms.filter(skewed);
-        behind.or_else(|| clock.map(|skew_ms| Problem::MemberClock { node, skew_ms }))
+        let excessive_lag = member.health.lag_entries.filter(|lag| *lag > LAG_ENTRIES_MAX);
+        let lag_problem = excessive_lag.map(|lag| Problem::MemberBehind { node, lag });
+        let excessive_skew = member.health.clock_skew_ms.filter(is_skewed);
+        lag_problem.or_else(|| excessive_skew.map(|skew_ms| Problem::MemberClock { node, skew_ms }))
     });
 
     // A full disk that blocks writes is already reported as `WritesRefused`.
-    let full = status.members.iter().filter(|member| member.health.disk_full == Some(true));
-    let full = full.filter(|member| status.writes_refused != Some(member.id));
+    let full_disk_members =
+        status.members.iter().filter(|member| member.health.disk_full == Some(true));
+    let full_disk_members =
+        full_disk_members.filter(|member| status.writes_refused != Some(member.id));
 
-    let voters = status.members.iter().filter(|member| member.voter).count();
+    let voter_count = status.members.iter().filter(|member| member.voter).count();
     let members_count = status.members.len();
-    let few_voters = Problem::FewVoters { voters, members: members_count };
-    let few_voters = (members_count >= VOTERS_MIN && voters < VOTERS_MIN).then_some(few_voters);
+    let few_voters = Problem::FewVoters { voters: voter_count, members: members_count };
+    let few_voters =
+        (members_count >= VOTERS_MIN && voter_count < VOTERS_MIN).then_some(few_voters);
 
     let self_reported = status.troubles.iter().map(|(node, trouble)| Problem::SelfReported {
         node: (*node != status.node).then_some(*node),
         trouble: trouble.clone(),
     });
 
-    let apart =
+    let clock_offset =
         status.cluster_clock_ahead_ms.filter(|ms| ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS);
-    let apart = apart.map(|ahead_ms| Problem::ClocksApart { ahead_ms });
-    let jumped = status.clock_jump > PLANNED_STOP_MAX;
-    let jumped = jumped.then_some(Problem::ClockJumped(status.clock_jump));
+    let clocks_apart = clock_offset.map(|ahead_ms| Problem::ClocksApart { ahead_ms });
+    let has_jumped = status.clock_jump > PLANNED_STOP_MAX;
+    let clock_jumped = has_jumped.then_some(Problem::ClockJumped(status.clock_jump));
 
-    let mut all: Vec<Problem> = unready
+    let mut problems: Vec<Problem> = unready
         .into_iter()
         .chain(refused)
-        .chain(members)
-        .chain(full.map(|member| Problem::DiskFull(member.id)))
+        .chain(member_problems)
+        .chain(full_disk_members.map(|member| Problem::DiskFull(member.id)))
         .chain(few_voters)
         .chain(self_reported)
-        .chain(apart)
-        .chain(jumped)
+        .chain(clocks_apart)
+        .chain(clock_jumped)
         .collect();
     // Problems that make the node unready come first. The sort is stable.
-    all.sort_by_key(|problem| !problem.makes_unready());
-    all
+    problems.sort_by_key(|problem| !problem.makes_unready());
+    problems
 }
 
 /// Returns why the node is not ready, or `None` if it is ready. The node must have served a
@@ -345,7 +348,7 @@ mod tests {
     fn one_of_each() -> Vec<Problem> {
         // This match stops compiling when a variant is added. Add the variant to the list below
         // too.
-        let _known = |problem: &Problem| match problem {
+        let _exhaustiveness_check = |problem: &Problem| match problem {
             Problem::Stopping
             | Problem::Failed(_)
             | Problem::Fenced(_)

@@ -48,7 +48,7 @@ impl HealthMonitor {
                 absent = AbsentMembers::default();
             }
 
-            let reported = match role {
+            let succeeded = match role {
                 Role::Leader => {
                     let response = self.evaluate_report(self.own_report());
                     self.compaction.permit.record_response(response.base_turn_taken);
@@ -56,8 +56,9 @@ impl HealthMonitor {
                     true
                 }
                 Role::Follower { leader, member } => {
-                    let sent = Instant::now();
-                    let report = self.replica.peers().report(leader, &member, self.own_report());
+                    let sent_at = Instant::now();
+                    let report =
+                        self.replica.peers().send_report(leader, &member, self.own_report());
                     let response = tokio::select! {
                         biased;
                         // Abandon the request if the leader changes. The old leader may never
@@ -74,7 +75,7 @@ impl HealthMonitor {
                             if let Some(median) = response.median {
                                 self.replica.stamps().update_from_leader(median, response.clock);
                             }
-                            round_trips.record(sent, &self.replica.config().timers);
+                            round_trips.record(sent_at, &self.replica.config().timers);
                             let cluster = response.cluster.clone();
                             self.replica.liveness().record_leader_response(
                                 leader,
@@ -96,7 +97,7 @@ impl HealthMonitor {
                 Role::Nobody => true,
             };
 
-            let delay = if reported { REPORT_INTERVAL } else { REPORT_RETRY_DELAY };
+            let delay = if succeeded { REPORT_INTERVAL } else { REPORT_RETRY_DELAY };
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
@@ -111,19 +112,19 @@ impl HealthMonitor {
     /// Logs a warning when a member stops sending health reports, and a notice when it resumes.
     fn log_absent_members(&self, absent: &mut AbsentMembers) {
         let now = Instant::now();
-        let since = *absent.since.get_or_insert(now);
+        let leader_since = *absent.since.get_or_insert(now);
         let members = self.replica.leadership().members;
         absent.nodes.retain(|node| members.iter().any(|(id, _)| id == node));
 
         for (node, member) in members.iter().filter(|(node, _)| *node != self.replica.id()) {
             // A member can't have reported to this node before it became the leader.
-            let reported = self
+            let last_contact = self
                 .replica
                 .stamps()
                 .reported_at(*node)
-                .map_or(since, |reported_at| reported_at.max(since));
+                .map_or(leader_since, |reported_at| reported_at.max(leader_since));
             let peer = member.peer_addr.as_str();
-            if now.saturating_duration_since(reported) >= MEMBER_ABSENCE_TIMEOUT {
+            if now.saturating_duration_since(last_contact) >= MEMBER_ABSENCE_TIMEOUT {
                 if absent.nodes.insert(*node) {
                     tracing::warn!(node, peer, "a member does not answer: it is down or cut off");
                 }
@@ -139,8 +140,8 @@ impl HealthMonitor {
         // so it must not be held while reading a clock or waiting for another lock.
         let status = self.status();
         let candidacy = Some(self.candidacy(status.ready()));
-        let chosen =
-            self.replica.chosen_leader().term(self.replica.id(), &self.replica.leadership());
+        let chosen_term =
+            self.replica.chosen_leader().chosen_term(self.replica.id(), &self.replica.leadership());
         let own_status = status.members.into_iter().find(|member| member.id == self.replica.id());
         let report = own_status.map(|own_status| own_status.health.report).unwrap_or_default();
         let wall = self.replica.wall_clock();
@@ -148,13 +149,13 @@ impl HealthMonitor {
         let applied = self.replica.applied_index();
 
         let digests = self.replica.progress().digests.lock();
-        let skipped = digests.len().saturating_sub(DIGESTS_PER_REPORT);
+        let older_digest_count = digests.len().saturating_sub(DIGESTS_PER_REPORT);
         HealthReport {
             node: self.replica.id(),
             wall,
             clock: self.replica.stamps().certain_cluster_time(),
             applied,
-            digests: digests.iter().skip(skipped).copied().collect(),
+            digests: digests.iter().skip(older_digest_count).copied().collect(),
             level: self.replica.progress().levels.known,
             disk_full: self.space.is_out_of_space(),
             wants_vote: self.membership.wants_vote(),
@@ -164,7 +165,7 @@ impl HealthMonitor {
             troubles,
             report,
             candidacy,
-            chosen_term: chosen.unwrap_or(0),
+            chosen_term: chosen_term.unwrap_or(0),
             wants_base_turn: self.compaction.permit.is_wanted(),
         }
     }
@@ -176,7 +177,7 @@ impl HealthMonitor {
         let leadership = self.replica.leadership();
         let configs = Arc::clone(&leadership.configs);
 
-        self.replica.stamps().report_clocks(node, report.wall, report.clock, now);
+        self.replica.stamps().record_clocks(node, report.wall, report.clock, now);
         // Trust the certificate's names only if the report comes from the member's known data
         // directory.
         if let (Some(incarnation), Some(names)) = (report.incarnation, &report.certificate)
@@ -194,12 +195,13 @@ impl HealthMonitor {
 
         let base_turn_taken = self.compaction.permit.record_report(node, report.wants_base_turn);
         self.replica.liveness().record_report(report, now);
-        let full = self.replica.liveness().recent_reports(now, |report| report.disk_full);
-        self.space.record_reports(&full, &configs);
+        let disk_full_by_node =
+            self.replica.liveness().recent_reports(now, |report| report.disk_full);
+        self.space.record_reports(&disk_full_by_node, &configs);
         self.replica.progress().levels.reported.notify_one();
 
         // Taking a timestamp advances the cluster's clock, which must run even without traffic.
-        self.replica.stamp(now);
+        self.replica.leader_timestamp(now);
 
         let median = self.replica.stamps().median(&configs);
         let known_address =

@@ -18,7 +18,7 @@ pub(crate) struct RoundTrips {
     latest: VecDeque<Duration>,
     /// Whether longer timers have already been suggested in the log. Once is enough, because the
     /// timers can't change while the node runs.
-    advised: bool,
+    has_advised: bool,
 }
 
 impl RoundTrips {
@@ -37,11 +37,11 @@ impl RoundTrips {
 
         let quickest = *self.latest.iter().min()?;
         let is_window_full = self.latest.len() == SAMPLE_WINDOW;
-        if self.advised || !is_window_full || quickest <= timers.round_trip_max() {
+        if self.has_advised || !is_window_full || quickest <= timers.round_trip_max() {
             return None;
         }
 
-        self.advised = true;
+        self.has_advised = true;
         let advice = if quickest <= Timers::REGIONS.round_trip_max() {
             "set timing = \"regions\" on all nodes, and no heartbeat_ms".to_owned()
         } else {

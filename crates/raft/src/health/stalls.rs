@@ -36,11 +36,11 @@ impl Stalls {
 
 /// Updates `share`, the moving average of the fraction of time spent stalled, with a sample whose
 /// timer fired `delay` late. Returns the new average.
-fn update_average(share: f64, late: Duration) -> f64 {
-    let elapsed = STALL_SAMPLE_INTERVAL + late;
+fn update_average(share: f64, delay: Duration) -> f64 {
+    let elapsed = STALL_SAMPLE_INTERVAL + delay;
     // Exponential smoothing, in which a sample's weight grows with the time that it covers.
     let weight = 1.0 - (-elapsed.as_secs_f64() / STALL_AVERAGING_WINDOW.as_secs_f64()).exp();
-    share + weight * (late.as_secs_f64() / elapsed.as_secs_f64() - share)
+    share + weight * (delay.as_secs_f64() / elapsed.as_secs_f64() - share)
 }
 
 impl HealthMonitor {
@@ -63,14 +63,20 @@ mod tests {
 
     #[test]
     fn repeated_stalls_are_detected_but_a_single_stall_is_not() {
-        let late = |share, ms, times| {
-            (0..times).fold(share, |share, _| update_average(share, Duration::from_millis(ms)))
+        let average_after = |share, ms, samples| {
+            (0..samples).fold(share, |share, _| update_average(share, Duration::from_millis(ms)))
         };
 
-        assert!(late(0.0, 300, 60) > 0.5, "stalling 75 % of the time for 24 s must be detected");
-        let pause = late(0.0, 3_000, 1);
-        assert!(pause < 0.2, "one stall of 3 s must be tolerated: {pause}");
-        assert!(late(0.0, 10, 1_000) < 0.1, "delays of 10 ms must be tolerated");
-        assert!(late(0.75, 1, 600) < 0.1, "the average must recover within a minute");
+        assert!(
+            average_after(0.0, 300, 60) > 0.5,
+            "stalling 75 % of the time for 24 s must be detected"
+        );
+        let after_single_stall = average_after(0.0, 3_000, 1);
+        assert!(
+            after_single_stall < 0.2,
+            "one stall of 3 s must be tolerated: {after_single_stall}"
+        );
+        assert!(average_after(0.0, 10, 1_000) < 0.1, "delays of 10 ms must be tolerated");
+        assert!(average_after(0.75, 1, 600) < 0.1, "the average must recover within a minute");
     }
 }

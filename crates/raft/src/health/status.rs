@@ -168,7 +168,7 @@ impl HealthMonitor {
             let committed = committed.map_or(0, |id| id.index());
             (metrics.last_log_index.unwrap_or(0), committed)
         };
-        let members = self.members(&leadership);
+        let members = self.member_statuses(&leadership);
 
         // Take each lock in a separate statement. A temporary guard inside the struct literal below
         // would be held until the literal ends, and could deadlock with the threads that apply
@@ -179,9 +179,9 @@ impl HealthMonitor {
         let clock_jump = self.replica.clock_jump().map_or(DurationMs(0), |jump| jump.span());
         let log_first = self.replica.log().state().first;
         let base = self.replica.state().base().map(|base| (base.marker.index, base.bytes));
-        let (proven, confirmed) = self.reads.last_proof();
-        let keys = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
-        let key_change = keys.filter(|change| !change.is_complete());
+        let (last_read_at, leader_confirmed_at) = self.reads.readiness_times();
+        let key_state = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
+        let pending_key_change = key_state.filter(|change| !change.is_complete());
         let [batches, commands, collapsed] = self.writes.counts();
         let (bases, base_time) = self.compaction.bases_built();
         let local_checks = self.writes.local_checks().status();
@@ -204,10 +204,10 @@ impl HealthMonitor {
             problems: Vec::new(),
             troubles: self.troubles(&leadership),
             uptime: self.replica.liveness().uptime(),
-            read_proof_age: proven.map(|instant| instant.elapsed()),
-            leader_confirmation_age: confirmed.map(|instant| instant.elapsed()),
+            read_proof_age: last_read_at.map(|instant| instant.elapsed()),
+            leader_confirmation_age: leader_confirmed_at.map(|instant| instant.elapsed()),
             leader_response_age: self.replica.liveness().leader_response_age(),
-            writes_refused: self.writes_refused(&leadership),
+            writes_refused: self.node_blocking_writes(&leadership),
             disk_full: self.space.full_disk_node(),
             log_has_capacity: self.replica.log().has_capacity(0),
             clock_skew_ms: self.replica.stamps().local_skew(),
@@ -215,10 +215,10 @@ impl HealthMonitor {
             clock_jump,
             log: self.replica.log().stats(),
             disk_free: self.space.free(),
-            encrypted: keys.is_some_and(|change| change.operator_key().is_some()),
+            encrypted: key_state.is_some_and(|change| change.operator_key().is_some()),
             // A key change is complete only when the old keys are deleted, after the last file is
             // rewritten. Report at least 1 until then.
-            files_to_replace: key_change.map_or(0, |change| change.outdated().max(1)),
+            files_to_replace: pending_key_change.map_or(0, |change| change.outdated().max(1)),
             overlay_bytes: self.replica.state().overlay_bytes(),
             checkpoint: self.replica.state().checkpointed(),
             base,
@@ -230,8 +230,8 @@ impl HealthMonitor {
             collapsed,
             bases,
             base_time,
-            read_rounds: self.reads.rounds(),
-            stages: self.replica.stages().clone(),
+            read_rounds: self.reads.round_count(),
+            stages: self.replica.stage_latencies().clone(),
             local_checks,
         };
 

@@ -56,9 +56,9 @@ impl ForwardSink for DisconnectNotifier {
     fn reply(&self, _tag: u64, _result: Result<Reply, ProposeError>) {}
 
     fn on_closed(&self, _sent_anything: bool) {
-        if let Some(broken) = self.0.lock().take() {
+        if let Some(broken_tx) = self.0.lock().take() {
             // Sending fails only if this node has stopped watching that leader.
-            let _ = broken.send(());
+            let _ = broken_tx.send(());
         }
     }
 }
@@ -68,20 +68,20 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
     let mut leadership = replica.watch_leadership();
     // The vote with which this node was elected, and when. It is kept after the node is deposed,
     // until another leader is known.
-    let mut elected: Option<(Vote, Instant)> = None;
+    let mut own_election: Option<(Vote, Instant)> = None;
     loop {
         let current = leadership.borrow_and_update().clone();
         let vote = Vote::new_committed(current.term, replica.id());
-        elected = match current.role {
+        own_election = match current.role {
             Role::Leader => {
-                elected.filter(|election| election.0 == vote).or(Some((vote, Instant::now())))
+                own_election.filter(|election| election.0 == vote).or(Some((vote, Instant::now())))
             }
             Role::Follower { .. } => None,
-            Role::Nobody => elected,
+            Role::Nobody => own_election,
         };
         replica.liveness().set_leader_is_back(false);
 
-        let replacing = async {
+        let failover = async {
             // As a voting follower, wait for the leader to fail, and then campaign.
             if let Role::Follower { leader, member } = &current.role
                 && current.is_voter(replica.id())
@@ -118,28 +118,28 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
 
             // This node was deposed just after winning, probably by an overlapping election.
             if current.role == Role::Nobody
-                && let Some((vote, since)) = elected
+                && let Some((vote, elected_at)) = own_election
                 && replica
                     .config()
                     .timers
                     .failover_timeout()
-                    .is_some_and(|timeout| since.elapsed() < timeout)
+                    .is_some_and(|timeout| elected_at.elapsed() < timeout)
                 && !Fault::IdleWinner.is_planted()
             {
                 campaign_again(replica, &current, vote).await;
-                elected = None;
+                own_election = None;
             }
             std::future::pending::<()>().await;
         };
 
         // Start over when the leader, the term or the set of voters changes.
-        let differs =
+        let has_changed =
             |new: &Leadership| new.has_leader_changed(&current) || new.configs != current.configs;
-        let replaced = async { leadership.wait_for(differs).await.map(drop) };
+        let leadership_change = async { leadership.wait_for(has_changed).await.map(drop) };
         tokio::select! {
             biased;
-            changed = replaced => if changed.is_err() { return },
-            () = replacing => {}
+            changed = leadership_change => if changed.is_err() { return },
+            () = failover => {}
         }
     }
 }
@@ -160,7 +160,7 @@ async fn wait_for_closed_port(
 
         // A broken stream alone doesn't prove a failure. Send a request to see if the port is
         // closed.
-        let response = replica.peers().report(leader, member, monitor.own_report()).await;
+        let response = replica.peers().send_report(leader, member, monitor.own_report()).await;
         if matches!(response, Err(CallError::Closed { .. })) {
             return;
         }
@@ -200,30 +200,33 @@ async fn replace_leader(replica: &Replica, current: &Leadership, lost_leader: No
 
     // Stagger the campaigns to avoid split votes: each voter gets a slot of one round trip, in the
     // order of their ranks.
-    let others = || current.voters().into_iter().filter(|voter| *voter != lost_leader);
+    let remaining_voters = || current.voters().into_iter().filter(|voter| *voter != lost_leader);
     let candidates = replica.candidates().without(lost_leader);
-    let order = |voter: NodeId| (candidates.rank(voter), voter);
+    let sort_key = |voter: NodeId| (candidates.rank(voter), voter);
     let round_trip = replica.config().timers.round_trip_max();
-    let count = |voters: usize| u32::try_from(voters).unwrap_or(u32::MAX);
-    let rank = count(others().filter(|voter| order(*voter) < order(replica.id())).count());
-    let round = round_trip.saturating_mul(count(others().count()));
+    let to_u32 = |voters: usize| u32::try_from(voters).unwrap_or(u32::MAX);
+    let rank = to_u32(
+        remaining_voters().filter(|voter| sort_key(*voter) < sort_key(replica.id())).count(),
+    );
+    let retry_interval = round_trip.saturating_mul(to_u32(remaining_voters().count()));
 
     let deadline = Instant::now() + replica.config().timers.election_max;
     sleep(FIRST_CAMPAIGN_DELAY + round_trip * rank).await;
     // `true` starts the election with a pre-vote.
     while Instant::now() < deadline && replica.raft().trigger().elect(true).await.is_ok() {
-        sleep(round).await;
+        sleep(retry_interval).await;
     }
 }
 
 /// Asks the other members to release the leases that they granted to this deposed leader, and
 /// campaigns again. Waits one round trip first, so that a rival with a majority can win instead.
-async fn campaign_again(replica: &Replica, current: &Leadership, lost: Vote) {
+async fn campaign_again(replica: &Replica, current: &Leadership, deposed_vote: Vote) {
     let round_trip = replica.config().timers.round_trip_max();
     let others = current.members.iter().filter(|(node, _)| *node != replica.id());
-    let released =
-        others.map(|(node, member)| replica.peers().release_lease(*node, member, lost, round_trip));
-    join(join_all(released), sleep(round_trip)).await;
+    let release_requests = others.map(|(node, member)| {
+        replica.peers().release_lease(*node, member, deposed_vote, round_trip)
+    });
+    join(join_all(release_requests), sleep(round_trip)).await;
 
     if replica.health() != Health::Stopping {
         tracing::info!("this node was deposed just after its election: it campaigns again");

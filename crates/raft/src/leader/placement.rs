@@ -52,7 +52,7 @@ fn may_transfer(replica: &Replica) -> bool {
     let leadership = replica.leadership();
     if !leadership.is_leader()
         || leadership.is_changing()
-        || replica.chosen_leader().term(replica.id(), &leadership).is_some()
+        || replica.chosen_leader().chosen_term(replica.id(), &leadership).is_some()
     {
         return false;
     }

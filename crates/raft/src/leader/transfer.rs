@@ -77,15 +77,15 @@ impl LeaderTransfer {
             return Err(MembersError::DiskFull(node));
         }
 
-        let triggered = self.replica.raft().trigger().transfer_leader(node).await;
-        triggered.map_err(MembersError::refused)?;
+        let trigger_result = self.replica.raft().trigger().transfer_leader(node).await;
+        trigger_result.map_err(MembersError::refused)?;
         let transfer_deadline = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
-        let transferred =
+        let wait_result =
             timeout_at(transfer_deadline, leadership.wait_for(|current| current.follows(node)))
                 .await?;
         // The wait fails only if this node is stopping. It then can't know whether `node` took
         // over.
-        transferred.map(drop).map_err(|_| MembersError::InDoubt)
+        wait_result.map(drop).map_err(|_| MembersError::InDoubt)
     }
 
     /// Returns the best voter to take over leadership, among those that respond within two
@@ -104,7 +104,7 @@ impl LeaderTransfer {
 
         let own_id = self.replica.id();
         let skew_max = millis(self.replica.config().clock_skew_max);
-        let stopping = self.replica.health() == Health::Stopping;
+        let is_stopping = self.replica.health() == Health::Stopping;
         let has_space = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
         let is_eligible = |node: NodeId| {
             let skew = self.replica.stamps().skew(node);
@@ -112,14 +112,14 @@ impl LeaderTransfer {
                 && (has_space(node) || !self.space.is_full())
         };
 
-        let others = voters.intersection(&responsive).copied().filter(|node| *node != own_id);
+        let other_voters = voters.intersection(&responsive).copied().filter(|node| *node != own_id);
         let candidates = self.replica.candidates().without(own_id);
         let sort_key = |node: &NodeId| {
             let lag = self.replica.lag(*node).unwrap_or(u64::MAX);
             (!has_space(*node), lag > SUCCESSOR_LAG_MAX, candidates.rank(*node), lag)
         };
-        others
-            .filter(|node| stopping || is_eligible(*node))
+        other_voters
+            .filter(|node| is_stopping || is_eligible(*node))
             .min_by_key(sort_key)
             .ok_or(MembersError::NoTransferTarget)
     }
@@ -149,23 +149,23 @@ impl LeaderTransfer {
         // The latest term in which this node has led, and when that leadership began.
         let mut tenure = (0, Instant::now());
         loop {
-            let (leads, term) = {
+            let (is_leader, term) = {
                 let current = leadership.borrow_and_update();
                 (current.is_leader(), current.term)
             };
-            if leads && tenure.0 != term {
+            if is_leader && tenure.0 != term {
                 tenure = (term, Instant::now());
             }
 
             // Give a new leader time before judging its health. No node was ready during the
             // election, and the clock skew was measured by the previous leader.
-            let leads_for = tenure.1.elapsed();
+            let time_as_leader = tenure.1.elapsed();
             let is_unhealthy = match *health.borrow_and_update() {
                 Health::Fenced(_) => true,
-                Health::ClockSkewed { .. } => leads_for >= REPORT_INTERVAL,
-                _ => leads_for >= timeout && self.reads.has_lost_readiness(),
+                Health::ClockSkewed { .. } => time_as_leader >= REPORT_INTERVAL,
+                _ => time_as_leader >= timeout && self.reads.has_lost_readiness(),
             };
-            if leads && (is_unhealthy || self.space.is_full()) {
+            if is_leader && (is_unhealthy || self.space.is_full()) {
                 self.hand_over().await;
             }
 

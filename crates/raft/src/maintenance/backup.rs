@@ -20,8 +20,8 @@ use jeton_storage::state::{Marker, write_backup};
 use tokio::sync::mpsc;
 
 use crate::host::worker;
-use crate::offline::header::header;
-use crate::offline::{Secret, Writer};
+use crate::offline::header::build_header;
+use crate::offline::{BackupWriter, Secret};
 use crate::replica::Replica;
 
 /// Size of the chunks in which a backup is streamed.
@@ -42,12 +42,12 @@ pub struct Backup {
 
 impl Backup {
     /// Encrypts the backup into a temporary file at `path`, which must not exist.
-    fn seal(self, disk: &dyn Disk, path: PathBuf, key: &Passphrase) -> io::Result<Self> {
+    fn encrypt(self, disk: &dyn Disk, path: PathBuf, key: &Passphrase) -> io::Result<Self> {
         let file = disk.create_new(&path)?;
         // Unlink the file at once, so that its space is freed when the handle is dropped.
         disk.remove(&path)?;
 
-        let opened = Writer::new(path, Arc::clone(&file), Some(Secret::NodeKey(key)));
+        let opened = BackupWriter::new(path, Arc::clone(&file), Some(Secret::NodeKey(key)));
         let mut writer = opened.map_err(io::Error::other)?;
         while writer.bytes < self.bytes {
             let remaining = usize::try_from(self.bytes - writer.bytes).unwrap_or(usize::MAX);
@@ -119,9 +119,10 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
         + replica.config().segment_bytes;
 
     let work = move || {
-        let header =
-            |marker: &Marker, rows| header(marker, Path::new("base"), identity, created_at, rows);
-        let encoded =
+        let header = |marker: &Marker, rows| {
+            build_header(marker, Path::new("base"), identity, created_at, rows)
+        };
+        let encode_header =
             |marker: &Marker, rows: u64| header(marker, rows).map(|header| header.encode());
 
         let disk = disk.as_ref();
@@ -134,12 +135,12 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
             io::Error::new(error.kind(), format!("{message}: {error}"))
         })?;
 
-        let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encoded)
+        let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encode_header)
             .map_err(io::Error::other)?;
         let header = header(&base.marker, 0).map_err(io::Error::other)?;
         let backup = Backup { header, bytes, file };
         match key {
-            Some(key) => backup.seal(disk, path, key),
+            Some(key) => backup.encrypt(disk, path, key),
             None => Ok(backup),
         }
     };

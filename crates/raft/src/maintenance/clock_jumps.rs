@@ -37,7 +37,7 @@ const REVERT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The clock warnings that have already been logged.
 #[derive(Default)]
-struct LoggedClocks {
+struct LoggedClockWarnings {
     has_offset: bool,
     jump: Option<Jump>,
 }
@@ -45,14 +45,14 @@ struct LoggedClocks {
 /// Periodically logs clock problems. On the leader, also reverts a jump of the cluster's clock once
 /// the hosts' clocks have been corrected.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
-    let mut logged = LoggedClocks::default();
+    let mut logged = LoggedClockWarnings::default();
     let mut corrected_since = None;
     loop {
         tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
         let jump = replica.clock_jump();
         log_clocks(replica, &mut logged, jump);
 
-        let Some((jump, to)) =
+        let Some((jump, host_time)) =
             jump.and_then(|jump| Some((jump, corrected_host_time(replica, &jump)?)))
         else {
             corrected_since = None;
@@ -65,7 +65,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             continue;
         }
 
-        match revert_jump(replica, writes, to).await {
+        match revert_jump(replica, writes, host_time).await {
             Ok(by) => tracing::warn!(
                 by_s = by.0 / 1_000,
                 "the hosts' clocks were corrected: the cluster's clock was set back, too"
@@ -75,7 +75,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     }
 }
 
-fn log_clocks(replica: &Replica, logged: &mut LoggedClocks, jump: Option<Jump>) {
+fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<Jump>) {
     let ahead_ms = replica.stamps().cluster_ahead_ms().unwrap_or_default();
     let has_offset = ahead_ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS;
     if has_offset && !logged.has_offset {
@@ -109,8 +109,8 @@ fn corrected_host_time(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
     let (now, host_time) = replica.stamps().cluster_and_voter_time().filter(|_| leads)?;
     // The real time can't be earlier than the cluster's time without the jump. Host clocks that
     // show an earlier time are still incorrect.
-    let plausible = host_time.plus(CLOCK_CORRECTION_MIN) >= jump.time_without_jump(now);
-    (plausible && now.since(host_time) >= CLOCK_CORRECTION_MIN).then_some(host_time)
+    let is_plausible = host_time.plus(CLOCK_CORRECTION_MIN) >= jump.time_without_jump(now);
+    (is_plausible && now.since(host_time) >= CLOCK_CORRECTION_MIN).then_some(host_time)
 }
 
 /// Reverts the last jump of the cluster's clock, and returns how far the clock went back. The new

@@ -82,7 +82,7 @@ impl Compaction {
 
     /// Watches the storage, builds bases when they are due, and purges the log.
     pub(crate) async fn run(&self, is_lagging: impl Fn() -> bool) {
-        let mut full = DiskFullPeriod::default();
+        let mut disk_full_period = DiskFullPeriod::default();
         let mut log_full = self.space.watch_log_full();
         self.space.measure();
 
@@ -113,14 +113,14 @@ impl Compaction {
                 return;
             }
 
-            self.finish_encryption().await;
+            self.finish_key_change().await;
             self.space.measure();
-            self.space.update_full_state(&mut full);
+            self.space.update_full_state(&mut disk_full_period);
         }
     }
 
     /// After the encryption keys have changed, deletes the old keys as soon as no file needs them.
-    async fn finish_encryption(&self) {
+    async fn finish_key_change(&self) {
         let change = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
         if change.is_none_or(|change| change.is_complete()) {
             return;
@@ -157,9 +157,9 @@ impl Compaction {
             return Ok(());
         }
 
-        let built = self.rebase().await;
+        let build_result = self.rebase().await;
         self.permit.release();
-        match built {
+        match build_result {
             // A full disk is not fatal, and the storage layer has already logged it.
             Err(error) if disk::is_full(&error) => Ok(()),
             other => other,
@@ -174,15 +174,17 @@ impl Compaction {
         let log = self.replica.log();
         let state = self.replica.state();
 
-        let (base, bytes) = state.base().map_or((0, 0), |base| (base.marker.index, base.bytes));
-        let replayed = bytes.min(REPLAYED_LOG_BYTES).max(bytes / REPLAYED_LOG_DIVISOR);
+        let (base_index, base_bytes) =
+            state.base().map_or((0, 0), |base_index| (base_index.marker.index, base_index.bytes));
+        let log_bytes_max =
+            base_bytes.min(REPLAYED_LOG_BYTES).max(base_bytes / REPLAYED_LOG_DIVISOR);
         let threshold = if log.is_disk_full() {
             config.segment_bytes
         } else {
-            config.base_bytes_min.max(replayed)
+            config.base_bytes_min.max(log_bytes_max)
         };
 
-        let log_percent = log.bytes_since(base) * 100 / threshold.max(1);
+        let log_percent = log.bytes_since(base_index) * 100 / threshold.max(1);
         if log_percent < 100 && !state.wants_base() && !self.log_is_outdated() {
             self.permit.release();
             return false;
@@ -194,7 +196,7 @@ impl Compaction {
         }
 
         // The permit is not needed for a small file, on a full disk, or when the file is overdue.
-        bytes < PERMIT_BYTES_MIN
+        base_bytes < PERMIT_BYTES_MIN
             || !is_lagging && self.permit.try_acquire()
             || log.is_disk_full()
             || state.disk_full()
@@ -233,15 +235,19 @@ impl Compaction {
             tracing::warn!("the log has no next segment yet: old entries stay in the current one");
         }
 
-        let (sender, sealed) = oneshot::channel();
+        let (sender, seal_rx) = oneshot::channel();
         log.seal(Box::new(move |outcome| drop(sender.send(outcome))));
-        sealed.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        seal_rx.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
 
         // The closed segment can be deleted only if the base file covers its last entry, so wait
         // until that entry is applied.
-        let last = log.state().last;
-        let applying = self.replica.raft().wait(Some(SEAL_TIMEOUT));
-        if applying.applied_index_at_least(last, "the sealed entries are applied").await.is_err() {
+        let last_index = log.state().last;
+        let waiter = self.replica.raft().wait(Some(SEAL_TIMEOUT));
+        if waiter
+            .applied_index_at_least(last_index, "the sealed entries are applied")
+            .await
+            .is_err()
+        {
             tracing::warn!("entries are not applied yet: their segment stays until the next base");
         }
 
@@ -253,34 +259,35 @@ impl Compaction {
     /// Builds a base, and purges the log entries that it covers.
     pub(crate) async fn rebase(&self) -> io::Result<()> {
         let started_at = Instant::now();
-        let before = self.replica.state().base();
-        let built = match self.replica.machine().build_base().await {
+        let previous_base = self.replica.state().base();
+        let build_result = match self.replica.machine().build_base().await {
             // There is no space for a new checkpoint. Build the base file from the previous
             // checkpoint instead, which frees space for the next one.
             Err(error) if disk::is_full(&error) => {
-                self.replica.machine().build_base_of_checkpoint().await
+                self.replica.machine().build_base_from_checkpoint().await
             }
             other => other,
         };
-        let Some(base) = self.replica.state().base().filter(|_| matches!(built, Ok(true))) else {
-            return built.map(drop);
+        let Some(base) = self.replica.state().base().filter(|_| matches!(build_result, Ok(true)))
+        else {
+            return build_result.map(drop);
         };
 
-        if before.as_ref() != Some(&base) {
+        if previous_base.as_ref() != Some(&base) {
             let micros = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.base_micros.fetch_add(micros, Ordering::Relaxed);
             self.bases.fetch_add(1, Ordering::Relaxed);
         }
 
         // openraft purges only entries that a snapshot covers, so register the base file as one.
-        let stopped = |error: openraft::errors::Fatal<_>| io::Error::other(error.to_string());
-        self.replica.raft().trigger().snapshot().await.map_err(stopped)?;
+        let to_io_error = |error: openraft::errors::Fatal<_>| io::Error::other(error.to_string());
+        self.replica.raft().trigger().snapshot().await.map_err(to_io_error)?;
         let waiter = self.replica.raft().wait(Some(Duration::from_secs(30)));
-        let noticed = waiter.metrics(
+        let snapshot_registered = waiter.metrics(
             |metrics| metrics.snapshot.is_some_and(|id| id.index() >= base.marker.index),
             "openraft notices the base",
         );
-        if noticed.await.is_err() {
+        if snapshot_registered.await.is_err() {
             return Ok(());
         }
 
@@ -307,17 +314,17 @@ impl Compaction {
             return base;
         }
 
-        let slowest = {
+        let slowest_match_index = {
             let metrics = self.replica.raft().metrics();
             let metrics = metrics.borrow_watched();
             let Some(replication) = &metrics.replication else { return base };
             replication.values().map(|id| id.as_ref().map_or(0, |id| id.index())).min()
         };
-        let Some(slowest) = slowest else { return base };
+        let Some(slowest_match_index) = slowest_match_index else { return base };
 
         // Keep what the slowest member lacks, up to the size limit for the retained log.
         let first_retained = self.replica.log().first_within(self.retained_log_bytes());
-        base.min(slowest.max(first_retained.saturating_sub(1)))
+        base.min(slowest_match_index.max(first_retained.saturating_sub(1)))
     }
 
     /// Returns how much log to retain for lagging members: at most half of the available space.

@@ -47,8 +47,8 @@ async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership
         return;
     }
 
-    let known = replica.liveness().recent_reports(Instant::now(), |report| report.level);
-    let Some(level) = common_level(&known, &leadership.members) else { return };
+    let reported_levels = replica.liveness().recent_reports(Instant::now(), |report| report.level);
+    let Some(level) = common_level(&reported_levels, &leadership.members) else { return };
     if level <= levels.in_force() {
         return;
     }
@@ -73,9 +73,12 @@ async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership
 
 /// Returns the highest level that all `members` support, or `None` if any of them has not reported
 /// recently.
-fn common_level(known: &BTreeMap<NodeId, Level>, members: &[(NodeId, Member)]) -> Option<Level> {
-    let known = members.iter().map(|(node, _)| known.get(node).copied());
-    known.collect::<Option<Vec<Level>>>()?.into_iter().min()
+fn common_level(
+    reported_levels: &BTreeMap<NodeId, Level>,
+    members: &[(NodeId, Member)],
+) -> Option<Level> {
+    let member_levels = members.iter().map(|(node, _)| reported_levels.get(node).copied());
+    member_levels.collect::<Option<Vec<Level>>>()?.into_iter().min()
 }
 
 #[cfg(test)]

@@ -31,11 +31,11 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut leadership = replica.watch_leadership();
     let mut leader_term = None;
     loop {
-        let (leads, term) = {
+        let (is_leader, term) = {
             let current = leadership.borrow_and_update();
             (current.is_leader(), current.term)
         };
-        if !leads || replica.not_serving_reason().is_some() {
+        if !is_leader || replica.not_serving_reason().is_some() {
             leader_term = None;
             if leadership.changed().await.is_err() {
                 return;
@@ -44,7 +44,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
         }
 
         if leader_term != Some(term) {
-            find_next_expiry(replica);
+            reload_next_expiry(replica);
             leader_term = Some(term);
         }
 
@@ -54,7 +54,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             if writes.propose_internal(Operation::ExpireLeases(sweep)).await.is_err() {
                 tokio::time::sleep(PROPOSAL_RETRY_DELAY).await;
             }
-            find_next_expiry(replica);
+            reload_next_expiry(replica);
             continue;
         }
 
@@ -70,7 +70,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 
 /// Reloads the cached time of the next expiry from the state. The cache is reset first, and all
 /// updates only move it earlier, so an expiry that is added concurrently is not lost.
-fn find_next_expiry(replica: &Replica) {
+fn reload_next_expiry(replica: &Replica) {
     // `u64::MAX` means that no expiry is pending.
     replica.progress().lease_due.store(u64::MAX, Ordering::Release);
     match replica.with_view(|view, _| read::next_lease_due(view)) {
@@ -96,9 +96,11 @@ fn time_to_next_expiry(replica: &Replica) -> Option<Duration> {
 
     // Read the applied lease clock before the time elapsed since. If an entry is applied between
     // the two reads, the sum is too small rather than too large, so no expiry is proposed early.
-    let counted = replica.progress().lease_clock.load(Ordering::Acquire);
+    let applied_clock_ms = replica.progress().lease_clock.load(Ordering::Acquire);
     let uncounted = replica.stamps().uncounted_lease_time(Instant::now());
     // The lease clock is stopped until this leader's first entry, so have one proposed now.
     let Some(uncounted) = uncounted else { return Some(Duration::ZERO) };
-    Some(Duration::from_millis(due.saturating_sub(counted.saturating_add(millis(uncounted)))))
+    Some(Duration::from_millis(
+        due.saturating_sub(applied_clock_ms.saturating_add(millis(uncounted))),
+    ))
 }

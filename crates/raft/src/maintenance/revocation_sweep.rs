@@ -29,23 +29,23 @@ const STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// On the leader, sweeps the oldest predicate of each tenant, round-robin.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
-    let mut last = None;
-    let mut checked_at = None;
+    let mut tenant_cursor = None;
+    let mut checked_index = None;
     loop {
         let applied = replica.applied_index();
         let leads = replica.leads_and_serves();
         // No new predicate can exist unless an entry has been applied since the last check.
-        if !leads || checked_at == Some(applied) {
+        if !leads || checked_index == Some(applied) {
             tokio::time::sleep(PREDICATE_POLL_INTERVAL).await;
             continue;
         }
 
-        checked_at = Some(applied);
-        let step = || sweep_step(replica, writes, next_due(replica, &mut last));
+        checked_index = Some(applied);
+        let step = || sweep_step(replica, writes, next_due(replica, &mut tenant_cursor));
         let delay = steps::repeat(replica, step).await;
         // Any other delay means that a step failed, so retry even if nothing new is applied.
         if delay != PREDICATE_POLL_INTERVAL {
-            checked_at = None;
+            checked_index = None;
         }
         tokio::time::sleep(delay).await;
     }
@@ -53,15 +53,16 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 
 /// Returns the pending sweep of the next tenant after `tenant_cursor`, and advances the cursor. If
 /// no sweep can run now, returns `Err` with the delay before the next check.
-fn next_due(replica: &Replica, last: &mut Option<TenantId>) -> Result<DueSweep, Duration> {
-    let next = replica.with_view(|rows, _| read::next_revocation_sweep(rows, last.as_ref()));
+fn next_due(replica: &Replica, tenant_cursor: &mut Option<TenantId>) -> Result<DueSweep, Duration> {
+    let next =
+        replica.with_view(|rows, _| read::next_revocation_sweep(rows, tenant_cursor.as_ref()));
     let next = next.flatten().map_err(|error| {
         tracing::error!(%error, "the state could not be read");
         STEP_RETRY_DELAY
     })?;
 
     let due = next.filter(|_| replica.leads_and_serves()).ok_or(PREDICATE_POLL_INTERVAL)?;
-    *last = Some(due.tenant.clone());
+    *tenant_cursor = Some(due.tenant.clone());
     Ok(due)
 }
 

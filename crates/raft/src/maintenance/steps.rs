@@ -61,8 +61,8 @@ where
 /// Estimates a step's work time: its duration without network latency.
 fn work_time(elapsed: Duration, replica: &Replica) -> Duration {
     match replica.distances().call_latency() {
-        near if near < REMOTE_ROUND_TRIP_MIN => elapsed,
+        latency if latency < REMOTE_ROUND_TRIP_MIN => elapsed,
         // Across regions, also subtract the time that the step waited for its batch to be sent.
-        far => elapsed.saturating_sub(far + PACING_INTERVAL_MIN).max(PACING_INTERVAL_MIN),
+        latency => elapsed.saturating_sub(latency + PACING_INTERVAL_MIN).max(PACING_INTERVAL_MIN),
     }
 }

@@ -39,7 +39,7 @@ const STEP_REVIEW_INTERVAL: Duration = Duration::from_secs(45);
 pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
     let interval = replica.config().digest_interval;
     let mut due = Instant::now() + interval;
-    let mut digested = 0;
+    let mut digested_index = 0;
 
     // An interval of zero disables digests.
     while !interval.is_zero() {
@@ -47,10 +47,10 @@ pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
         due = Instant::now() + interval;
 
         let applied = replica.applied_index();
-        if replica.leads_and_serves() && applied > digested {
+        if replica.leads_and_serves() && applied > digested_index {
             let result = writes.propose_internal(Operation::DigestAt).await;
             // Count the digest's own entry, so that it doesn't trigger another digest.
-            digested = applied + u64::from(result.is_ok());
+            digested_index = applied + u64::from(result.is_ok());
         }
     }
 }
@@ -65,7 +65,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     while !delay.is_zero() {
         sleep(period).await;
         // After an empty sweep, skip intervals until the delay is used up or a row expires.
-        if delay > period && !is_due(replica) {
+        if delay > period && !has_expired_row(replica) {
             delay -= period;
             continue;
         }
@@ -78,23 +78,23 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             let growth = || replica.state().view().expiry_growth();
             // `counts()[1]` is the number of commands that this node has proposed.
             let mut size = StepSize::new(writes.counts()[1], growth());
-            let next = || {
+            let next_step = || {
                 if replica.distances().call_latency() < REMOTE_ROUND_TRIP_MIN {
-                    step(replica, writes, size.next(writes.counts()[1], growth))
+                    sweep_step(replica, writes, size.next(writes.counts()[1], growth))
                 } else {
                     // Across regions, always use the largest step: it is short compared with a
                     // round trip.
-                    step(replica, writes, (limits::SWEEP_ROWS_MAX, false))
+                    sweep_step(replica, writes, (limits::SWEEP_ROWS_MAX, false))
                 }
             };
-            delay = steps::repeat(replica, next).await;
+            delay = steps::repeat(replica, next_step).await;
         }
     }
 }
 
 /// Returns whether any row has expired. The sweep should then not stay idle, because subscribers
 /// may be waiting for the expiry event.
-fn is_due(replica: &Replica) -> bool {
+fn has_expired_row(replica: &Replica) -> bool {
     let due = replica.with_view(|rows, _| read::next_expiry_due(rows)).flatten().ok().flatten();
     due.is_some() && due <= replica.stamps().estimate()
 }
@@ -129,7 +129,7 @@ impl StepSize {
     }
 
     /// Halves the minimum step size if the expiry index has shrunk, and doubles it otherwise.
-    fn review(&mut self, growth: i64) {
+    fn adjust_rows_min(&mut self, growth: i64) {
         let rows_min =
             if growth < self.last_review.1 { self.rows_min / 2 } else { self.rows_min * 2 };
         self.rows_min = rows_min.clamp(STEP_ROWS_MIN, limits::SWEEP_ROWS_MAX);
@@ -139,7 +139,7 @@ impl StepSize {
     /// Returns the row limit for the next step, and whether clients are writing.
     fn next(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> (u32, bool) {
         if self.last_review.0.elapsed() >= STEP_REVIEW_INTERVAL {
-            self.review(growth());
+            self.adjust_rows_min(growth());
         }
 
         let rows_min = u64::from(self.rows_min);
@@ -166,7 +166,7 @@ impl StepSize {
 
 /// Proposes one step of the expiry sweep. When the sweep is finished or can't continue, returns
 /// `Done` with the delay before the next sweep.
-async fn step(
+async fn sweep_step(
     replica: &Replica,
     writes: &Writes,
     (rows_max, clients_write): (u32, bool),
@@ -176,9 +176,9 @@ async fn step(
         return StepOutcome::Done(period);
     }
 
-    let swept = writes.propose_internal(Operation::Sweep(Sweep { rows_max })).await;
-    let is_costly = swept.as_ref().is_ok_and(|reply| has_spent_budget(reply, rows_max));
-    match swept.map(|reply| reply.outcome) {
+    let result = writes.propose_internal(Operation::Sweep(Sweep { rows_max })).await;
+    let is_costly = result.as_ref().is_ok_and(|reply| has_spent_budget(reply, rows_max));
+    match result.map(|reply| reply.outcome) {
         Ok(Ok(Done::Swept { more: true, .. }))
             if is_costly || clients_write || writes.is_busy() =>
         {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn steps_grow_only_until_the_sweep_removes_more_than_clients_create() {
+    async fn minimum_step_size_doubles_until_the_expiry_index_shrinks() {
         let mut size = StepSize::new(0, 0);
         let mut rows = Vec::new();
         for growth in [-1, -2, 5, 5, 6, 7, 8, 9, 10, 4, 3] {

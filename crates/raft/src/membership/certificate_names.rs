@@ -24,8 +24,8 @@ const NAME_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// names that are missing.
 pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames) {
     loop {
-        if let Ok(Ok(known)) = replica.with_view(|rows, _| member_names(rows)) {
-            names.set_stored(known, replica.id());
+        if let Ok(Ok(stored_names)) = replica.with_view(|rows, _| member_names(rows)) {
+            names.set_stored(stored_names, replica.id());
         }
         if let Some(own_names) = names.local_names() {
             names.record_presented(replica.id(), own_names);
@@ -73,12 +73,12 @@ pub(crate) async fn check_required_tls(
     names: &MemberNames,
     dir: &Arc<DataDir>,
 ) -> Result<(), StartError> {
-    let required = names.is_required();
-    if let Ok(Ok(known)) = replica.with_view(|rows, _| member_names(rows)) {
-        names.set_stored(known, replica.id());
+    let is_tls_required = names.is_required();
+    if let Ok(Ok(stored_names)) = replica.with_view(|rows, _| member_names(rows)) {
+        names.set_stored(stored_names, replica.id());
     }
-    if let Err(misnamed) = names.check_own_name() {
-        return Err(StartError::Config(misnamed));
+    if let Err(message) = names.check_own_name() {
+        return Err(StartError::Config(message));
     }
 
     // Find a member without a stored certificate name, which required TLS would lock out.
@@ -86,9 +86,9 @@ pub(crate) async fn check_required_tls(
         replica.raft().with_raft_state(|state| state.membership_state.effective().clone());
     let effective = effective.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
     let others = effective.membership().nodes().filter(|(node, _)| **node != replica.id());
-    let unnamed = others.into_iter().find(|(node, _)| names.get(**node).is_none());
+    let member_without_name = others.into_iter().find(|(node, _)| names.get(**node).is_none());
     let dir = Arc::clone(dir);
-    let refusal = unnamed.map(|(node, member)| {
+    let refusal = member_without_name.map(|(node, member)| {
         format!(
             "peer_tls = \"require\" would cut off node {node} at {}, which has not presented a \
              certificate of its own yet: start all nodes with \"prefer\", wait until \
@@ -99,12 +99,12 @@ pub(crate) async fn check_required_tls(
 
     // Refuse only the switch to required TLS, not a restart with the same setting.
     let persist = move || {
-        if let Some(refusal) = refusal.filter(|_| required)
+        if let Some(refusal) = refusal.filter(|_| is_tls_required)
             && !dir.requires_tls().map_err(boxed(StartError::DataDir))?
         {
             return Err(StartError::Config(refusal));
         }
-        dir.require_tls(required).map_err(boxed(StartError::DataDir))
+        dir.require_tls(is_tls_required).map_err(boxed(StartError::DataDir))
     };
     worker::run("jeton-tls", persist).await.map_err(boxed(StartError::DataDir))?
 }

@@ -48,7 +48,7 @@ impl Membership {
             ClientWriteError::ForwardToLeader(forward) => {
                 match forward.leader_node.filter(|_| forward.leader_id != Some(self.replica.id())) {
                     Some(leader) => MembersError::not_leader(Some(leader)),
-                    None => self.replica.not_leader(),
+                    None => self.replica.not_leader_error(),
                 }
             }
             ClientWriteError::LogEntryDiscarded(_) => MembersError::InDoubt,
@@ -76,10 +76,15 @@ impl Membership {
 
         // Complete the interrupted change, and wait until this node sees the result.
         self.finish_change(deadline).await?;
-        let settled = leadership.wait_for(|current| !current.is_leader() || !current.is_changing());
-        let current = timeout_at(deadline, settled).await?;
+        let wait_for_completion =
+            leadership.wait_for(|current| !current.is_leader() || !current.is_changing());
+        let current = timeout_at(deadline, wait_for_completion).await?;
         let current = current.map_err(|_| MembersError::DeadlineExceeded)?.clone();
-        if current.is_leader() { Ok((guard, current)) } else { Err(self.replica.not_leader()) }
+        if current.is_leader() {
+            Ok((guard, current))
+        } else {
+            Err(self.replica.not_leader_error())
+        }
     }
 
     /// Checks that the node at `member`'s address is empty, assigns it an id, and adds it as a
@@ -106,10 +111,10 @@ impl Membership {
         };
 
         let connector = Arc::clone(&self.connector);
-        let offered =
+        let offer =
             offer_membership(connector, &invitation, &member.peer_addr, || self.allocate_id());
-        let offered = timeout_at(deadline, offered).await?;
-        let (node, advertised) = match offered {
+        let offer_result = timeout_at(deadline, offer).await?;
+        let (node, advertised) = match offer_result {
             // An earlier attempt added the node. Promote it now, unless it will be promoted anyway.
             Err(JoinError::AlreadyMember { node, .. }) => {
                 if voter && !self.requests_promotion(node) {
@@ -117,7 +122,7 @@ impl Membership {
                 }
                 return Ok(node);
             }
-            offered => offered.map_err(MembersError::refused)?,
+            result => result.map_err(MembersError::refused)?,
         };
 
         // Prefer the client address that the new node advertises to the one in the request.
@@ -130,15 +135,17 @@ impl Membership {
 
         self.replica.require_leader()?;
         // `false` makes the call return without waiting for the learner to catch up.
-        let added = self.replica.raft().add_learner(node, member, false);
-        timeout_at(deadline, added).await?.map_err(|error| self.convert_write_error(error))?;
+        let add_learner = self.replica.raft().add_learner(node, member, false);
+        timeout_at(deadline, add_learner)
+            .await?
+            .map_err(|error| self.convert_write_error(error))?;
 
         // Wait until this node lists the new member, so that the caller's next status request shows
         // it.
         let mut leadership = self.replica.watch_leadership();
-        let known = leadership.wait_for(|current| current.has_member(node));
+        let wait_for_member = leadership.wait_for(|current| current.has_member(node));
         // Ignore a timeout, because the member has been added either way.
-        let _ = timeout_at(deadline, known).await;
+        let _ = timeout_at(deadline, wait_for_member).await;
         Ok(node)
     }
 
@@ -170,7 +177,7 @@ impl Membership {
         let mut new_voters = current.voters();
         new_voters.insert(node);
         self.replica.check_quorum(current, &new_voters).await?;
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), deadline).await
+        self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), deadline).await
     }
 
     /// Removes a voter or learner from the cluster. The removed node can't rejoin with its data
@@ -190,8 +197,8 @@ impl Membership {
 
         let remove =
             if is_voter { ChangeMembers::RemoveVoters } else { ChangeMembers::RemoveNodes };
-        self.change(remove(BTreeSet::from([node])), deadline).await?;
-        self.replica.peers().forget(&member.peer_addr);
+        self.commit_change(remove(BTreeSet::from([node])), deadline).await?;
+        self.replica.peers().drop_connections(&member.peer_addr);
         Ok(())
     }
 
@@ -199,18 +206,17 @@ impl Membership {
     pub(super) async fn finish_change(&self, deadline: Instant) -> MembersResult<()> {
         // Proposing an empty change makes openraft move from the joint configuration to the new
         // voters.
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await
+        self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await
     }
 
-    pub(super) async fn change(
+    pub(super) async fn commit_change(
         &self,
         change: ChangeMembers<NodeId, Member>,
         deadline: Instant,
     ) -> MembersResult<()> {
         // `false` removes former voters from the cluster, instead of keeping them as learners.
-        let changed = self.replica.raft().change_membership(change, false);
-        match timeout_at(deadline, changed).await?.map_err(|error| self.convert_write_error(error))
-        {
+        let commit = self.replica.raft().change_membership(change, false);
+        match timeout_at(deadline, commit).await?.map_err(|error| self.convert_write_error(error)) {
             Ok(_) => Ok(()),
             // A change takes two log entries, and leadership may have been lost after the first. So
             // the outcome is unknown.

@@ -89,7 +89,7 @@ impl Introductions {
         join_handler: &JoinHandler,
         boot_history: BootHistory,
     ) -> Arc<Self> {
-        let incarnation = join_handler.dir().stamped().and_then(|stamp| stamp.incarnation);
+        let incarnation = join_handler.dir().current_stamp().and_then(|stamp| stamp.incarnation);
         Arc::new(Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
@@ -140,11 +140,11 @@ impl Introductions {
         let boot_id = boot_id
             .ok_or_else(|| format!("node {node} doesn't report which copy of its data it runs"))?;
 
-        let new = PeerBoot { incarnation: peer.incarnation, boot_id };
+        let current_boot = PeerBoot { incarnation: peer.incarnation, boot_id };
         let mut boot_history = self.boot_history.lock();
         match boot_history.peers.get(&node) {
-            Some(known) if *known == new => return Ok(false),
-            Some(known) if known.incarnation != new.incarnation => Err(format!(
+            Some(known) if *known == current_boot => return Ok(false),
+            Some(known) if known.incarnation != current_boot.incarnation => Err(format!(
                 "node {node} uses another data directory than this one: its STAMP was copied, or \
                  two nodes were mixed up"
             )),
@@ -157,7 +157,7 @@ impl Introductions {
             _ => Ok(()),
         }?;
 
-        boot_history.peers.insert(node, new);
+        boot_history.peers.insert(node, current_boot);
         Ok(true)
     }
 
@@ -207,8 +207,8 @@ impl Introductions {
     /// Introduces this node at startup, and whenever it has lost contact with the cluster.
     pub(crate) async fn run(&self) {
         let client = self.new_client();
-        let mut hints = BTreeSet::new();
-        let mut logged = BTreeSet::new();
+        let mut learned_addresses = BTreeSet::new();
+        let mut logged_reasons = BTreeSet::new();
         let mut leadership = self.replica.watch_leadership();
 
         // Wait until this node has been added to a cluster. Before that, no member would recognise
@@ -218,10 +218,11 @@ impl Introductions {
         }
 
         while self.replica.not_serving_reason().is_none() {
-            hints = self.introduce(&client, hints, &mut logged).await;
+            learned_addresses =
+                self.introduce(&client, learned_addresses, &mut logged_reasons).await;
             sleep(CONTACT_CHECK_INTERVAL).await;
             while self.has_contact() {
-                logged.clear();
+                logged_reasons.clear();
                 sleep(CONTACT_CHECK_INTERVAL).await;
             }
         }
@@ -232,10 +233,10 @@ impl Introductions {
     async fn introduce(
         &self,
         client: &JoinClient,
-        hints: BTreeSet<String>,
-        logged: &mut BTreeSet<String>,
+        learned_addresses: BTreeSet<String>,
+        logged_reasons: &mut BTreeSet<String>,
     ) -> BTreeSet<String> {
-        let mut addresses = hints;
+        let mut addresses = learned_addresses;
         addresses.extend(self.replica.peers().addresses().all());
         addresses.extend(self.join_addresses().await);
         addresses.remove(&self.own_member.peer_addr);
@@ -245,21 +246,25 @@ impl Introductions {
             .iter()
             .map(|address| client.introduce(address, &introduction, INTRODUCE_TIMEOUT));
 
-        let mut new_hints = BTreeSet::new();
+        let mut reported_addresses = BTreeSet::new();
         for response in futures::future::join_all(requests).await {
             match response {
                 Ok(IntroductionResponse { result, members }) => {
-                    new_hints.extend(members);
-                    self.handle_result(result, logged).await;
+                    reported_addresses.extend(members);
+                    self.handle_result(result, logged_reasons).await;
                 }
                 // The node is down, has moved, or runs a release that doesn't know introductions.
                 Err(error) => tracing::debug!(%error, "an introduction request failed"),
             }
         }
-        new_hints
+        reported_addresses
     }
 
-    async fn handle_result(&self, result: IntroductionResult, logged: &mut BTreeSet<String>) {
+    async fn handle_result(
+        &self,
+        result: IntroductionResult,
+        logged_reasons: &mut BTreeSet<String>,
+    ) {
         let why = match result {
             IntroductionResult::Accepted(peer) => match self.accept_peer(&peer).await {
                 Ok(()) => return,
@@ -274,7 +279,7 @@ impl Introductions {
             IntroductionResult::RetryLater(reason) => reason,
         };
 
-        if logged.insert(why.clone()) {
+        if logged_reasons.insert(why.clone()) {
             tracing::info!(why, "a member has not answered yet");
         }
     }
@@ -293,14 +298,14 @@ impl Introductions {
 
         // If a member has restarted at a new address while its previous process still runs at the
         // old one, the new process runs on a copy.
-        let before = self.replica.peers().addresses().get(node);
-        let moved = before.filter(|before| before.peer_addr != member.peer_addr);
-        if let (Some(boot_id), Some(before)) = (self.previous_boot_id(peer), &moved)
-            && self.is_still_running(before, boot_id).await
+        let previous = self.replica.peers().addresses().get(node);
+        let moved_from = previous.filter(|previous| previous.peer_addr != member.peer_addr);
+        if let (Some(boot_id), Some(previous)) = (self.previous_boot_id(peer), &moved_from)
+            && self.is_still_running(previous, boot_id).await
         {
             return Err(format!(
                 "node {node} still runs at {}: this is a copy of its data directory",
-                before.peer_addr
+                previous.peer_addr
             ));
         }
 
@@ -309,19 +314,20 @@ impl Introductions {
         }
 
         if self.replica.peers().addresses().record_move(node, member)
-            && let Some(before) = moved
+            && let Some(previous) = moved_from
         {
-            let from = before.peer_addr;
+            let from = previous.peer_addr;
             let to = &member.peer_addr;
-            self.replica.peers().forget(&from);
+            self.replica.peers().drop_connections(&from);
             tracing::info!(node, from, to, "a member has moved");
         }
         Ok(())
     }
 
     /// Returns whether the member still responds at its old address with this boot id.
-    async fn is_still_running(&self, before: &Member, boot_id: u64) -> bool {
-        let response = self.new_client().probe(&before.peer_addr, OLD_ADDRESS_PROBE_TIMEOUT).await;
+    async fn is_still_running(&self, previous: &Member, boot_id: u64) -> bool {
+        let response =
+            self.new_client().probe(&previous.peer_addr, OLD_ADDRESS_PROBE_TIMEOUT).await;
         response.is_ok_and(|response| response.boot_id == boot_id)
     }
 
@@ -398,6 +404,6 @@ impl Introductions {
              add {} --voter)",
             self.own_member.peer_addr
         );
-        self.replica.retire(reason).await;
+        self.replica.stop_after_removal(reason).await;
     }
 }

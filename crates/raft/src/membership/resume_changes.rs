@@ -39,7 +39,7 @@ impl Membership {
             }
 
             if leadership.is_leader() && self.replica.not_serving_reason().is_none() {
-                match self.finish(&leadership).await {
+                match self.resume_next_change(&leadership).await {
                     // The learner lags, or another change is not committed yet: try again soon.
                     Ok(()) | Err(MembersError::InProgress | MembersError::Lagging { .. }) => {}
                     Err(error) => tracing::debug!(%error, "a change of members is unfinished"),
@@ -48,7 +48,7 @@ impl Membership {
         }
     }
 
-    async fn finish(&self, leadership: &Leadership) -> MembersResult<()> {
+    async fn resume_next_change(&self, leadership: &Leadership) -> MembersResult<()> {
         // If another task holds the lock, leave it to that task, which first completes any
         // interrupted change.
         let Some(_guard) = self.try_lock_changes() else { return Ok(()) };
@@ -60,14 +60,14 @@ impl Membership {
             return Ok(());
         }
 
-        let mut moved = self.replica.peers().addresses().uncommitted_moves();
+        let mut new_addresses = self.replica.peers().addresses().uncommitted_moves();
         // Write new addresses only for current members: `SetNodes` would add a removed member
         // again.
         let membership =
             Arc::clone(&self.replica.raft().metrics().borrow_watched().membership_config);
-        moved.retain(|node, _| membership.membership().get_node(node).is_some());
-        if !moved.is_empty() {
-            return self.change(ChangeMembers::SetNodes(moved), deadline).await;
+        new_addresses.retain(|node, _| membership.membership().get_node(node).is_some());
+        if !new_addresses.is_empty() {
+            return self.commit_change(ChangeMembers::SetNodes(new_addresses), deadline).await;
         }
 
         let mut learners =
@@ -92,8 +92,8 @@ impl Membership {
     async fn withdraw_vote_request(&self) {
         self.wants_vote.store(false, Ordering::Release);
         let Some(dir) = self.dir.upgrade() else { return };
-        let withdrawn = worker::run("jeton-vote", move || dir.set_wants_vote(false)).await;
-        if let Ok(Err(error)) = withdrawn {
+        let result = worker::run("jeton-vote", move || dir.set_wants_vote(false)).await;
+        if let Ok(Err(error)) = result {
             tracing::debug!(%error, "the request to become a voter was not withdrawn");
         }
     }

@@ -95,7 +95,11 @@ impl PeerHandler for Parts {
 
     async fn serve_relayed_read(&self, operation: Bytes, deadline: Instant) -> Option<Bytes> {
         // Decline the read if this node lags too, because it could only forward the read again.
-        self.relay.get().filter(|_| !self.reads.lags())?.handle_read(operation, deadline).await
+        self.relay
+            .get()
+            .filter(|_| !self.reads.is_lagging())?
+            .handle_read(operation, deadline)
+            .await
     }
 
     async fn wait_applied(&self, position: Position, deadline: Instant) -> bool {
@@ -132,8 +136,8 @@ impl PeerHandler for Parts {
 
     async fn wait_synced(&self, index: u64) -> Result<(), String> {
         let log = self.replica.log().clone();
-        let waited = worker::run("jeton-synced", move || log.wait_synced(index)).await;
-        match waited.map_err(|error| error.to_string())? {
+        let sync_result = worker::run("jeton-synced", move || log.wait_synced(index)).await;
+        match sync_result.map_err(|error| error.to_string())? {
             // The entry is covered by the base file, so the log no longer has it.
             Ok(()) | Err(LogError::Absent { .. }) => Ok(()),
             Err(error) => Err(error.to_string()),
@@ -147,7 +151,7 @@ impl PeerHandler for Parts {
         let disk = Arc::clone(self.replica.disk());
         let path = file.path.clone();
 
-        let read = worker::run("jeton-verify", move || match state.receive(&path) {
+        let verification = worker::run("jeton-verify", move || match state.receive(&path) {
             Ok(received) => Ok((received.marker().clone(), Some(Box::new(received)))),
             // This node's state is already at least as new. Read only the file's metadata, because
             // openraft will not install the snapshot.
@@ -156,7 +160,7 @@ impl PeerHandler for Parts {
             }
             Err(error) => Err(error),
         });
-        let (marker, received) = read
+        let (marker, received) = verification
             .await
             .map_err(|error| error.to_string())?
             .map_err(|error: StateError| error.to_string())?;
@@ -185,19 +189,19 @@ impl PeerHandler for Parts {
 
     fn cluster_view(&self) -> ClusterView {
         let leadership = self.replica.leadership();
-        let tenants = self.replica.with_view(|rows, _| read::ever_had_tenant(rows));
-        let logins = self.replica.with_view(|rows, _| read::has_logins(rows));
-        let is_used = matches!(tenants, Ok(Ok(true)));
+        let ever_had_tenant = self.replica.with_view(|rows, _| read::ever_had_tenant(rows));
+        let has_logins = self.replica.with_view(|rows, _| read::has_logins(rows));
+        let is_used = matches!(ever_had_tenant, Ok(Ok(true)));
 
         ClusterView {
             members: leadership.members.as_ref().clone(),
             leader: leadership.role.leader(self.replica.id()),
             begins_at: Some(self.replica.progress().base.load(Ordering::Acquire)),
-            serves: self.reads.last_proof().0.is_some()
+            serves: self.reads.readiness_times().0.is_some()
                 && !self.reads.has_lost_readiness()
                 && is_used,
-            has_logins: matches!(logins, Ok(Ok(true))),
-            yielded_to: self.replica.yielded().older_cluster(),
+            has_logins: matches!(has_logins, Ok(Ok(true))),
+            yielded_to: self.replica.yield_state().older_cluster(),
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::types::errors::StartError;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum number of open connections whose callers have not yet identified themselves as nodes. Up
 /// to the same number of further connections may be in the process of closing.
-const UNIDENTIFIED_MAX: u64 = 32;
+const UNIDENTIFIED_CONNECTIONS_MAX: u64 = 32;
 /// Maximum number of bytes that all unidentified connections may send in total.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 
@@ -47,15 +47,15 @@ pub(super) async fn listen(
 pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> ConnectionStream {
     // Unidentified callers get only a small share of the process's file descriptors.
     let file_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    let capacity = (file_limit / 32).clamp(4, UNIDENTIFIED_MAX) as usize;
+    let capacity = (file_limit / 32).clamp(4, UNIDENTIFIED_CONNECTIONS_MAX) as usize;
     let connections = OpenConnections::new(capacity, capacity, UNIDENTIFIED_BYTES_MAX);
 
-    let accepted = futures::stream::unfold((listener, names, connections), |port| async move {
-        let (listener, names, connections) = &port;
+    let incoming = futures::stream::unfold((listener, names, connections), |state| async move {
+        let (listener, names, connections) = &state;
         let socket = connections.acquire_socket().await;
-        let accepted = listener.accept().await.and_then(|(stream, from)| {
+        let accepted = listener.accept().await.and_then(|(stream, remote_addr)| {
             stream.set_nodelay(true)?;
-            Ok(names.accept(stream).on_probation(connections.admit(Some(from.ip()), socket)))
+            Ok(names.accept(stream).on_probation(connections.admit(Some(remote_addr.ip()), socket)))
         });
 
         // The usual cause of a failure is a lack of file descriptors, so free one.
@@ -64,21 +64,21 @@ pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Connecti
             tokio::time::sleep(ACCEPT_BACKOFF).await;
         }
 
-        Some((accepted, port))
+        Some((accepted, state))
     });
-    accepted.boxed()
+    incoming.boxed()
 }
 
 /// Spawns a task that runs the peer server on `incoming` until the stop signal arrives.
 pub(super) fn serve(
     server: PeerServer<Parts>,
     incoming: ConnectionStream,
-    stopped: oneshot::Receiver<()>,
+    stop_signal: oneshot::Receiver<()>,
 ) -> JoinHandle<()> {
     tokio::spawn(async move {
         let stop = async move {
             // A message and a dropped sender both mean: stop.
-            let _ = stopped.await;
+            let _ = stop_signal.await;
         };
         if let Err(error) = server.serve(incoming, stop).await {
             tracing::error!(%error, "the peer server stopped");

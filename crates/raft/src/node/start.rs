@@ -38,7 +38,7 @@ use crate::write::Writes;
 use crate::write::disk_space::{self, DiskSpace};
 
 /// The source of incoming peer connections.
-enum Port {
+enum ConnectionSource {
     Tcp(TcpListener),
     Simulated(Incoming),
 }
@@ -49,7 +49,7 @@ pub(super) struct OpenedNode {
     config: NodeConfig,
     pub(super) seams: Seams,
     dir: Arc<DataDir>,
-    port: Port,
+    port: ConnectionSource,
     pub(super) progress: Arc<StartProgress>,
 }
 
@@ -65,14 +65,14 @@ pub(super) async fn open_node(
     seams.disk = disk;
 
     // A node that is already a member ignores the bootstrap flags.
-    if dir.stamped().is_none_or(|stamp| stamp.incarnation.is_none()) {
+    if dir.current_stamp().is_none_or(|stamp| stamp.incarnation.is_none()) {
         bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
     }
 
     let progress = StartProgress::new(config.peer_addr.clone(), flags);
     let port = match seams.peer_connections.take() {
-        Some(connections) => Port::Simulated(connections),
-        None => Port::Tcp(peer_port::listen(&config, &mut seams).await?),
+        Some(connections) => ConnectionSource::Simulated(connections),
+        None => ConnectionSource::Tcp(peer_port::listen(&config, &mut seams).await?),
     };
     Ok(OpenedNode { config, seams, dir, port, progress })
 }
@@ -85,12 +85,12 @@ impl OpenedNode {
 
         // A directory that is already stamped with a cluster id and a node id may contain a log.
         // Open it now, because a node with a log must refuse offers of membership.
-        let opened_stores = match dir.stamped() {
+        let opened_stores = match dir.current_stamp() {
             Some(_) => Some(stores::open(&config, &seams.disk, &dir).await?),
             None => None,
         };
 
-        let formed = opened_stores.as_ref().is_some_and(|stores| stores.log.state().in_use());
+        let is_formed = opened_stores.as_ref().is_some_and(|stores| stores.log.state().in_use());
 
         // Start the peer server first: other nodes call it while the cluster is being formed.
         let local_member =
@@ -101,29 +101,35 @@ impl OpenedNode {
         }
         let boot_id = random().map(u64::from_ne_bytes).map_err(StartError::Thread)?;
         let join_handler = Arc::new(
-            JoinHandler::new(Arc::clone(&dir), local_member, formed, boot_id)
+            JoinHandler::new(Arc::clone(&dir), local_member, is_formed, boot_id)
                 .with_level(seams.level),
         );
 
         let server = PeerServer::<Parts>::with_names(Arc::clone(&join_handler), Arc::clone(&names));
-        let (stop_server, stopped) = oneshot::channel();
+        let (stop_server, stop_signal) = oneshot::channel();
         let incoming = match port {
-            Port::Tcp(listener) => peer_port::accept(listener, Arc::clone(&names)),
-            Port::Simulated(connections) => ReceiverStream::new(connections).boxed(),
+            ConnectionSource::Tcp(listener) => peer_port::accept(listener, Arc::clone(&names)),
+            ConnectionSource::Simulated(connections) => ReceiverStream::new(connections).boxed(),
         };
-        let server_task = peer_port::serve(server.clone(), incoming, stopped);
+        let server_task = peer_port::serve(server.clone(), incoming, stop_signal);
 
         // Wait until this node belongs to a cluster.
-        let formed = {
+        let bootstrap_result = {
             let connector = seams.connector.clone();
             let resolver = seams.resolver.clone();
-            bootstrap::form(&join_handler, connector, resolver, seams.clock.clone(), &progress)
-                .await
+            bootstrap::bootstrap_node(
+                &join_handler,
+                connector,
+                resolver,
+                seams.clock.clone(),
+                &progress,
+            )
+            .await
         };
 
         let BootstrapOutcome { identity, first_members } =
-            formed.map_err(boxed(StartError::Bootstrap))?;
-        progress.change(|state| {
+            bootstrap_result.map_err(boxed(StartError::Bootstrap))?;
+        progress.update(|state| {
             (state.phase, state.identity) = (Phase::Recovering, Some(identity));
         });
 
@@ -138,24 +144,29 @@ impl OpenedNode {
         // Watch for a full disk before the replica starts, because its log replay may fill the
         // disk.
         let log_full = disk_space::watch_log(&stores.stores.log);
-        let watch = stores.watch.clone();
+        let watchdog = stores.watchdog.clone();
 
         let (replica, checkpointer) =
             Replica::start(config, &seams, identity, stores, &names).await?;
-        let parts = assemble(replica, log_full, &seams, &join_handler, boot_history, names);
+        let parts = assemble_parts(replica, log_full, &seams, &join_handler, boot_history, names);
         certificate_names::check_required_tls(&parts.replica, &parts.names, &dir).await?;
 
         server.run(RunningNode::new(Arc::clone(&parts)));
         if let Some(members) = first_members {
-            initialise(parts.replica.raft(), members).await?;
+            initialize_membership(parts.replica.raft(), members).await?;
         }
 
         let mut tasks = tasks::spawn(&parts, &join_handler);
         tasks.push(server_task);
-        progress.change(|state| state.phase = Phase::Started(identity.cluster));
+        progress.update(|state| state.phase = Phase::Started(identity.cluster));
 
-        let resources =
-            NodeResources { tasks, server: stop_server, checkpointer, watch, data_dir: dir };
+        let resources = NodeResources {
+            tasks,
+            server_shutdown: stop_server,
+            checkpointer,
+            apply_watchdog: watchdog,
+            data_dir: dir,
+        };
         Ok((parts, resources))
     }
 }
@@ -216,12 +227,13 @@ async fn open_dir(
 /// Durably records this boot in the directory: see [`jeton_storage::directory_lives`].
 async fn record_boot(dir: &Arc<DataDir>, boot_id: u64) -> Result<BootHistory, StartError> {
     let dir = Arc::clone(dir);
-    let begin = move || BootHistory::record_boot(&dir, boot_id).map_err(boxed(StartError::DataDir));
-    worker::run("jeton-life", begin).await.map_err(StartError::Thread)?
+    let record =
+        move || BootHistory::record_boot(&dir, boot_id).map_err(boxed(StartError::DataDir));
+    worker::run("jeton-life", record).await.map_err(StartError::Thread)?
 }
 
 /// Builds the components of the node that depend on the replica, such as reads and writes.
-fn assemble(
+fn assemble_parts(
     replica: Arc<Replica>,
     log_full: watch::Sender<bool>,
     seams: &Seams,
@@ -263,7 +275,10 @@ fn assemble(
 
 /// Writes the cluster's initial membership to the log. Does nothing if Raft is already initialized,
 /// so the call can be repeated after a crash.
-async fn initialise(raft: &Raft, members: BTreeMap<NodeId, Member>) -> Result<(), StartError> {
+async fn initialize_membership(
+    raft: &Raft,
+    members: BTreeMap<NodeId, Member>,
+) -> Result<(), StartError> {
     match raft.initialize(members).await {
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(error) => Err(StartError::Consensus(error.to_string())),

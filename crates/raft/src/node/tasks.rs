@@ -31,10 +31,10 @@ const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 28] = [
     |parts| parts.introductions.run().boxed(),
     |parts| parts.membership.run_resuming().boxed(),
     |parts| clock_jumps::run(&parts.replica, &parts.writes).boxed(),
-    |parts| parts.compaction.run(|| parts.reads.lags()).boxed(),
+    |parts| parts.compaction.run(|| parts.reads.is_lagging()).boxed(),
     |parts| parts.monitor.run_stalls().boxed(),
     |parts| parts.monitor.run_cluster_search().boxed(),
-    |parts| parts.reads.run_proofs().boxed(),
+    |parts| parts.reads.run_readiness_checks().boxed(),
     |parts| parts.monitor.run_liveness().boxed(),
     |parts| parts.monitor.run_backlog().boxed(),
     |parts| parts.replica.run_latency_probes().boxed(),
@@ -50,9 +50,9 @@ pub(super) fn spawn(parts: &Arc<Parts>, join_handler: &Arc<JoinHandler>) -> Vec<
     let join_handler = Arc::clone(join_handler);
     let consensus_task = tokio::spawn(async move { replica.follow_consensus(&join_handler).await });
 
-    let others = TASKS.into_iter().map(|task| {
+    let other_tasks = TASKS.into_iter().map(|task| {
         let parts = Arc::clone(parts);
         tokio::spawn(async move { task(&parts).await })
     });
-    std::iter::once(consensus_task).chain(others).collect()
+    std::iter::once(consensus_task).chain(other_tasks).collect()
 }

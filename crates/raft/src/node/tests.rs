@@ -45,8 +45,8 @@ impl ReplySink for ReplyChannel {
     }
 }
 
-fn command(request: u8, operation: Operation) -> Command {
-    let request = RequestName { id: RequestId([request; 16]), age: DurationMs(0) };
+fn command(request_number: u8, operation: Operation) -> Command {
+    let request = RequestName { id: RequestId([request_number; 16]), age: DurationMs(0) };
     Command { tenant: Some(TenantId::new("acme").unwrap()), request: Some(request), operation }
 }
 
@@ -115,9 +115,9 @@ async fn waiting_for_read_index_does_not_extend_grace() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     // The grace is one second. The token was presented half a second after the grace ended, and
     // then waited for two seconds until this node had applied the read index.
-    let confirmed = rotated_at.plus(DurationMs(1_500));
+    let confirmed_at = rotated_at.plus(DurationMs(1_500));
     let sent = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
-    clock.0.store(confirmed.plus(DurationMs(2_000)).0, Ordering::Release);
+    clock.0.store(confirmed_at.plus(DurationMs(2_000)).0, Ordering::Release);
 
     let (sender, mut replies) = mpsc::unbounded_channel();
     let deadline = Instant::now() + TEST_TIMEOUT;
@@ -125,11 +125,11 @@ async fn waiting_for_read_index_does_not_extend_grace() {
     let mut pending =
         PendingCommand::new(rotation, deadline, 0, Arc::new(ReplyChannel(sender)), None);
     pending.age_updated_at = sent;
-    let index = ConfirmedIndex { index: 0, term: 0, stamp: confirmed };
+    let index = ConfirmedIndex { index: 0, term: 0, stamp: confirmed_at };
     node.inner
         .parts
         .writes
-        .decide_rotation(pending, ConfirmedRound { index, sent, is_proof: false });
+        .decide_rotation(pending, ConfirmedRound { index, sent, leader_reached_quorum: false });
 
     let reply = replies.recv().await.unwrap().unwrap();
     assert!(matches!(reply.outcome, Err(Refusal::Reused(_))), "{reply:?}");
@@ -154,7 +154,7 @@ async fn queueing_time_counts_towards_request_age() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn possibly_late_token_after_stall_is_deferred_until_retry() {
+async fn token_that_may_be_late_only_because_of_a_stall_is_not_treated_as_reuse_until_retry() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     let present = async || node.propose(command(4, rotate()), Instant::now() + TEST_TIMEOUT).await;
 

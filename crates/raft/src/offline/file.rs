@@ -34,7 +34,7 @@ impl BackupInput {
 
         let mut prefix = vec![0; bytes.min(HEADER_BYTES as u64) as usize];
         file.read_exact_at(&mut prefix, 0).map_err(io_error("read", path))?;
-        let encrypted = encrypted_backup::starts_sealed(&prefix);
+        let encrypted = encrypted_backup::has_encryption_magic(&prefix);
         let key = KeyId::from_header(&prefix);
 
         let file = match (encrypted, passphrase) {
@@ -55,7 +55,7 @@ impl BackupInput {
     }
 
     /// Returns a new reader that starts at the beginning of the backup.
-    pub(super) fn read(&self) -> Result<BackupReader, OfflineError> {
+    pub(super) fn open_reader(&self) -> Result<BackupReader, OfflineError> {
         BackupReader::from_file(Arc::clone(&self.file), &self.path).map_err(OfflineError::File)
     }
 }
@@ -68,40 +68,44 @@ pub(crate) enum Secret<'a> {
 }
 
 /// Writes a backup file sequentially. With a passphrase, no plaintext reaches the file.
-pub(crate) struct Writer {
+pub(crate) struct BackupWriter {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    sealed: Option<SealedWriter>,
+    encryptor: Option<SealedWriter>,
     /// Bytes of the backup written so far.
     pub(crate) bytes: u64,
 }
 
-impl Writer {
+impl BackupWriter {
     /// Creates a writer for `file`. `path` is only used in error messages.
     pub(crate) fn new(
         path: PathBuf,
         file: Arc<dyn DiskFile>,
         secret: Option<Secret<'_>>,
     ) -> Result<Self, OfflineError> {
-        let begin = |key, salt, cost| SealedWriter::begin(Arc::clone(&file), key, salt, cost);
+        let begin_encryption =
+            |key, salt, cost| SealedWriter::begin(Arc::clone(&file), key, salt, cost);
         let sealed = match secret {
             None => None,
             Some(Secret::Passphrase(passphrase)) => {
-                Some(begin(passphrase, random()?, Cost::default()))
+                Some(begin_encryption(passphrase, random()?, Cost::default()))
             }
             Some(Secret::NodeKey(key)) => {
                 let salt = random()?;
                 let cost = OperatorKeys::default().cost;
-                Some(KeyId::from_key(key).and_then(|id| begin(key, id.into_salt(salt), cost)))
+                Some(
+                    KeyId::from_key(key)
+                        .and_then(|id| begin_encryption(key, id.into_salt(salt), cost)),
+                )
             }
         };
 
-        let sealed = sealed.transpose().map_err(io_error("write", &path))?;
-        Ok(Self { path, file, sealed, bytes: 0 })
+        let encryptor = sealed.transpose().map_err(io_error("write", &path))?;
+        Ok(Self { path, file, encryptor, bytes: 0 })
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), OfflineError> {
-        let written = match &mut self.sealed {
+        let written = match &mut self.encryptor {
             None => self.file.write_at(bytes, self.bytes),
             Some(writer) => writer.write(bytes),
         };
@@ -112,7 +116,7 @@ impl Writer {
 
     /// Writes the buffered data. Does not fsync.
     pub(crate) fn finish(self) -> Result<PathBuf, OfflineError> {
-        if let Some(writer) = self.sealed {
+        if let Some(writer) = self.encryptor {
             writer.finish().map_err(io_error("write", &self.path))?;
         }
         Ok(self.path)
@@ -124,7 +128,7 @@ impl Writer {
 pub struct BackupDownload {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    writer: Writer,
+    writer: BackupWriter,
     passphrase: Option<Passphrase>,
 }
 
@@ -150,7 +154,7 @@ impl BackupDownload {
 
         let file = RealDisk.create_new(&partial).map_err(io_error("create", &partial))?;
         let secret = passphrase.as_ref().map(Secret::Passphrase);
-        let writer = Writer::new(partial, Arc::clone(&file), secret)?;
+        let writer = BackupWriter::new(partial, Arc::clone(&file), secret)?;
         Ok(Self { path: path.to_owned(), file, writer, passphrase })
     }
 

@@ -11,7 +11,7 @@ use crate::store::state_machine::MarkerForm;
 
 /// Builds the header for a backup of a base file, from that file's `marker`. Fails if the marker
 /// can't be decoded. `path` is only used in the error.
-pub(crate) fn header(
+pub(crate) fn build_header(
     marker: &Marker,
     path: &Path,
     identity: Identity,

@@ -37,7 +37,7 @@ use crate::types::{Member, NodeId, Payload};
 /// Number of rows that one scan of the state reads.
 const PAGE_ROWS: usize = 1_000;
 /// Size limit, in bytes, of one batch of entries that is read from the log.
-const READ_BYTES: usize = 4 << 20;
+const LOG_READ_BYTES_MAX: usize = 4 << 20;
 /// An upper bound for scans that sorts after the key of every row.
 const KEY_UPPER_BOUND: [u8; 1] = [0xff];
 
@@ -226,7 +226,7 @@ pub struct Inspection {
     skipped: SkippedCommands,
     problems: Vec<String>,
     /// The number of problems that were repaired in the copies. The next start repairs them, too.
-    repaired: usize,
+    repaired_count: usize,
     notes: Vec<String>,
 }
 
@@ -243,8 +243,8 @@ impl Inspection {
 
         let locked_dir = DataDir::open(Arc::new(RealDisk), dir, ExpectedOwner::default())?;
         let disk = encryption::open_copies(&locked_dir, keys, &random)?;
-        for part in ["log", "state"] {
-            copy(&dir.join(part), &scratch.join(part))?;
+        for subdir in ["log", "state"] {
+            copy_dir(&dir.join(subdir), &scratch.join(subdir))?;
         }
 
         let plaintext_file =
@@ -255,7 +255,7 @@ impl Inspection {
         });
 
         let mut inspection = Self {
-            stamp: locked_dir.stamped(),
+            stamp: locked_dir.current_stamp(),
             format: locked_dir.format(),
             disk: Arc::clone(&disk),
             log: None,
@@ -263,20 +263,20 @@ impl Inspection {
             state: None,
             skipped: SkippedCommands::default(),
             problems: Vec::new(),
-            repaired: 0,
+            repaired_count: 0,
             notes: plaintext_warning.iter().cloned().collect(),
             plaintext_warning,
         };
 
         let log = dir.join("log");
         let state = dir.join("state");
-        let parts = NodeDirs { dir: &locked_dir, log: &log, state: &state };
-        match parts.check_log_exists() {
+        let node_dirs = NodeDirs { dir: &locked_dir, log: &log, state: &state };
+        match node_dirs.check_log_exists() {
             Ok(()) => inspection.open_log(&disk, &scratch.join("log"))?,
-            Err(lost) => inspection.problems.push(describe_ownership_error(lost)?),
+            Err(error) => inspection.problems.push(describe_ownership_error(error)?),
         }
         inspection.open_state(&disk, &scratch.join("state"))?;
-        inspection.check_consistency(&parts)?;
+        inspection.check_consistency(&node_dirs)?;
 
         match SkippedCommands::read(&locked_dir) {
             Ok(skipped) => inspection.skipped = skipped,
@@ -323,15 +323,15 @@ impl Inspection {
         };
 
         let log = self.log.as_ref().map(RaftLog::state);
-        let last = log.and_then(|log| log.last.max(log.purged.map(|(index, _)| index)));
+        let last_log_index = log.and_then(|log| log.last.max(log.purged.map(|(index, _)| index)));
         for finding in &report.findings {
             // Count the damage that was repaired without any loss of data.
-            self.repaired += usize::from(match finding {
+            self.repaired_count += usize::from(match finding {
                 Finding::RowsDamaged { .. } => true,
                 // The log was fsynced up to `index` before the damaged file was written. If the log
                 // still reaches that index, nothing is lost.
                 Finding::RedoDamaged { index, .. } | Finding::BaseDamaged { index, .. } => {
-                    last >= Some(*index)
+                    last_log_index >= Some(*index)
                 }
                 _ => false,
             });
@@ -372,12 +372,12 @@ impl Inspection {
 
     /// Checks that the log, the state and the `STAMP` file belong to the same node, and that no
     /// entries are missing between the state and the log. Adds each violation to the problems.
-    fn check_consistency(&mut self, parts: &NodeDirs<'_>) -> Result<(), InspectError> {
+    fn check_consistency(&mut self, node_dirs: &NodeDirs<'_>) -> Result<(), InspectError> {
         let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(()) };
         let base = state.base().map(|base| base.marker.index);
         let applied = state.marker().map(|marker| marker.index);
 
-        if let Err(error) = parts.check(log, applied.is_some() || base.is_some()) {
+        if let Err(error) = node_dirs.check(log, applied.is_some() || base.is_some()) {
             self.problems.push(describe_ownership_error(error)?);
         }
         if let Err(error) = stores::check_continuity(&log.state(), applied, base) {
@@ -412,7 +412,7 @@ impl Inspection {
 
     /// Returns whether no data was lost: either no problem was detected, or all were repaired.
     pub(crate) fn is_complete(&self) -> bool {
-        self.problems.len() == self.repaired
+        self.problems.len() == self.repaired_count
     }
 
     /// Returns findings that are not damage, such as leftovers of a crash that the next start
@@ -457,7 +457,7 @@ impl Inspection {
         to: u64,
         mut visit: impl FnMut(EntryInfo) -> bool,
     ) -> Result<(), InspectError> {
-        self.records(from, to, &mut |index, record| visit(describe_entry(index, record)))
+        self.visit_records(from, to, &mut |index, record| visit(describe_entry(index, record)))
     }
 
     /// Passes each readable command in the entries `from..to` to `visit`, until it returns `false`.
@@ -471,13 +471,13 @@ impl Inspection {
         mut visit: impl FnMut(CommandInfo) -> bool,
     ) -> Result<(), InspectError> {
         let Some(stamp) = self.stamp else { return Ok(()) };
-        self.records(from, to, &mut |index, record| {
+        self.visit_records(from, to, &mut |index, record| {
             // Returning `true` skips an entry that has no readable commands.
             let Ok(entry) = decode_record(index, record) else { return true };
             let Payload::Normal(proposal) = &entry.payload else { return true };
-            let Ok(core) = codec::decode_entry(&proposal.bytes) else { return true };
+            let Ok(batch) = codec::decode_entry(&proposal.bytes) else { return true };
 
-            core.commands.iter().enumerate().all(|(offset, command)| {
+            batch.commands.iter().enumerate().all(|(offset, command)| {
                 let id = CommandId::new(stamp.cluster, entry.log_id, offset);
                 visit(CommandInfo {
                     summary: CommandSummary::new(id, command),
@@ -489,7 +489,7 @@ impl Inspection {
     }
 
     /// Passes the encoded log entries in `from..to` to `visit`, until it returns `false`.
-    fn records(
+    fn visit_records(
         &self,
         mut from: u64,
         to: u64,
@@ -499,7 +499,7 @@ impl Inspection {
         from = from.max(log.state().first.unwrap_or(0));
 
         while from < to {
-            let page = log.read(from, to, READ_BYTES).map_err(InspectError::Log)?;
+            let page = log.read(from, to, LOG_READ_BYTES_MAX).map_err(InspectError::Log)?;
             let Some((last, _)) = page.last() else { break };
             from = last + 1;
             if !page.into_iter().all(|(index, record)| visit(index, record)) {
@@ -531,13 +531,16 @@ impl Inspection {
         self.state
     }
 
-    fn replay_upto(&self, end: impl Fn(LogInfo) -> Option<u64>) -> Result<u64, InspectError> {
-        let Some(upto) = self.log()?.and_then(end) else { return Ok(0) };
+    fn replay_upto(
+        &self,
+        select_last_index: impl Fn(LogInfo) -> Option<u64>,
+    ) -> Result<u64, InspectError> {
+        let Some(last_index) = self.log()?.and_then(select_last_index) else { return Ok(0) };
         let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(0) };
 
         let applied = state.marker().map(|marker| marker.index);
         let from = applied.map_or(0, |index| index + 1).max(log.state().first.unwrap_or(0));
-        if !self.is_complete() || from > upto {
+        if !self.is_complete() || from > last_index {
             return Ok(0);
         }
 
@@ -546,16 +549,17 @@ impl Inspection {
             Checkpointer::start(state, Arc::new(|_| Ok(()))).map_err(InspectError::Replay)?;
 
         let mut next = from;
-        while next <= upto {
-            let page = log.read(next, upto + 1, READ_BYTES).map_err(InspectError::Log)?;
+        while next <= last_index {
+            let page =
+                log.read(next, last_index + 1, LOG_READ_BYTES_MAX).map_err(InspectError::Log)?;
             let Some((last, _)) = page.last() else { break };
             next = last + 1;
 
-            let entry = |(index, record)| {
+            let decode = |(index, record)| {
                 let mut entry = decode_record(index, record).map_err(io::Error::other)?;
-                self.skipped.remove_from(&mut entry).map(|()| entry)
+                self.skipped.replace_in_entry(&mut entry).map(|()| entry)
             };
-            let entries = page.into_iter().map(entry);
+            let entries = page.into_iter().map(decode);
             applier::replay(state, entries).map_err(InspectError::Replay)?;
         }
 
@@ -585,7 +589,7 @@ impl Inspection {
     ///
     /// # Errors
     /// [`InspectError::Rows`] if the storage engine fails.
-    pub fn count(&self) -> Result<RowStats, InspectError> {
+    pub fn count_rows(&self) -> Result<RowStats, InspectError> {
         let mut stats = RowStats::default();
         self.scan(&[], &KEY_UPPER_BOUND, |key, value| {
             let kind = inspect::kind_name(key);
@@ -593,12 +597,12 @@ impl Inspection {
             stats.kinds.entry(kind).or_default().add(key, value);
             stats.digest = stats.digest.wrapping_add(row_digest(key, value));
             if kind == "tenant" {
-                stats.tenants.extend(inspect::tenant_of(key));
+                stats.tenants.extend(inspect::owning_tenant(key));
             }
 
             if let Err(error) = inspect::check(key, value) {
-                let first = || (0, format!("a row ({kind}) can't be read: {error}"));
-                stats.damaged.get_or_insert_with(first).0 += 1;
+                let first_error = || (0, format!("a row ({kind}) can't be read: {error}"));
+                stats.damaged.get_or_insert_with(first_error).0 += 1;
             }
             true
         })?;
@@ -674,7 +678,7 @@ fn describe_entry(index: u64, record: Bytes) -> EntryInfo {
 fn describe_state_error(error: StateError) -> Result<String, InspectError> {
     match error {
         StateError::Disk { .. } => Err(InspectError::State(error)),
-        found => Ok(error_chain(&found)),
+        damage => Ok(error_chain(&damage)),
     }
 }
 
@@ -682,30 +686,30 @@ fn describe_state_error(error: StateError) -> Result<String, InspectError> {
 fn describe_ownership_error(error: OwnershipError) -> Result<String, InspectError> {
     match error {
         OwnershipError::Io { .. } => Err(InspectError::Ownership(error)),
-        found => Ok(error_chain(&found)),
+        damage => Ok(error_chain(&damage)),
     }
 }
 
 /// Copies a directory recursively. If `from` doesn't exist, creates an empty directory.
-fn copy(from: &Path, to: &Path) -> Result<(), InspectError> {
-    let failed = |path: &Path| {
+fn copy_dir(from: &Path, to: &Path) -> Result<(), InspectError> {
+    let copy_error = |path: &Path| {
         let path = path.to_owned();
         move |source| InspectError::Copy { path, source }
     };
 
-    std::fs::create_dir_all(to).map_err(failed(to))?;
+    std::fs::create_dir_all(to).map_err(copy_error(to))?;
     if !from.exists() {
         return Ok(());
     }
 
-    for entry in std::fs::read_dir(from).map_err(failed(from))? {
-        let entry = entry.map_err(failed(from))?;
+    for entry in std::fs::read_dir(from).map_err(copy_error(from))? {
+        let entry = entry.map_err(copy_error(from))?;
         let path = entry.path();
         let to = to.join(entry.file_name());
         if path.is_dir() {
-            copy(&path, &to)?;
+            copy_dir(&path, &to)?;
         } else {
-            std::fs::copy(&path, &to).map_err(failed(&path))?;
+            std::fs::copy(&path, &to).map_err(copy_error(&path))?;
         }
     }
     Ok(())

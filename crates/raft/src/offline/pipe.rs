@@ -15,11 +15,11 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use jeton_storage::background;
 use jeton_storage::disk::DiskFile;
-use jeton_storage::encrypted_backup::{Passphrase, starts_sealed};
+use jeton_storage::encrypted_backup::{Passphrase, has_encryption_magic};
 use parking_lot::Mutex;
 
-use super::file::{BackupInput, Secret, Writer};
-use super::{OfflineError, VerifiedBackup, io_error, read_all};
+use super::file::{BackupInput, BackupWriter, Secret};
+use super::{OfflineError, VerifiedBackup, io_error, read_and_verify};
 
 /// Maximum number of chunks that the verifier thread may lag behind.
 const VERIFIER_QUEUE_CAPACITY: usize = 64;
@@ -27,11 +27,11 @@ const VERIFIER_QUEUE_CAPACITY: usize = 64;
 /// A backup that is being written into a pipe, and verified as it passes.
 pub struct BackupPipe {
     out: Arc<PipeOutput>,
-    writer: Writer,
+    writer: BackupWriter,
     chunks: SyncSender<Bytes>,
     verifier: JoinHandle<()>,
     /// Whether the incoming bytes were already encrypted by the node, and so can't be verified.
-    is_sealed: bool,
+    is_encrypted_by_node: bool,
     result_receiver: Receiver<Result<VerifiedBackup, OfflineError>>,
 }
 
@@ -49,7 +49,7 @@ impl BackupPipe {
         let path = PathBuf::from(name);
         let out = Arc::new(PipeOutput(Mutex::new((out, 0))));
         let secret = passphrase.map(Secret::Passphrase);
-        let writer = Writer::new(path.clone(), Arc::clone(&out) as _, secret)?;
+        let writer = BackupWriter::new(path.clone(), Arc::clone(&out) as _, secret)?;
 
         // The verifier thread reads a copy of each chunk, as if the chunks were a file.
         let (chunks, receiver) = sync_channel(VERIFIER_QUEUE_CAPACITY);
@@ -58,14 +58,14 @@ impl BackupPipe {
         let source = BackupInput { path: path.clone(), file, bytes: total, encrypted, key: None };
 
         let (result_sender, result_receiver) = sync_channel(1);
-        let read = move || {
+        let verify = move || {
             // Sending fails if the `BackupPipe` was dropped before it was finished.
-            let _ = result_sender.send(read_all(&source));
+            let _ = result_sender.send(read_and_verify(&source));
         };
         let verifier =
-            background::thread("jeton-verify", read).map_err(io_error("verify", &path))?;
+            background::thread("jeton-verify", verify).map_err(io_error("verify", &path))?;
 
-        Ok(Self { out, writer, chunks, verifier, is_sealed: false, result_receiver })
+        Ok(Self { out, writer, chunks, verifier, is_encrypted_by_node: false, result_receiver })
     }
 
     /// Writes the next bytes of the backup to the pipe, and passes a copy to the verifier thread.
@@ -73,7 +73,7 @@ impl BackupPipe {
     /// # Errors
     /// [`OfflineError::Io`], of the kind `BrokenPipe` if the pipe's reader is gone.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), OfflineError> {
-        self.is_sealed |= self.writer.bytes == 0 && starts_sealed(bytes);
+        self.is_encrypted_by_node |= self.writer.bytes == 0 && has_encryption_magic(bytes);
         self.writer.write(bytes)?;
         // Sending fails if the verifier has detected corruption and stopped. `finish` reports that
         // error.
@@ -92,7 +92,7 @@ impl BackupPipe {
     /// # Errors
     /// Returns an [`OfflineError`] if the output is not a valid backup.
     pub fn finish(self) -> Result<Option<VerifiedBackup>, OfflineError> {
-        let Self { out, writer, chunks, verifier, is_sealed, result_receiver } = self;
+        let Self { out, writer, chunks, verifier, is_encrypted_by_node, result_receiver } = self;
         let path = writer.finish()?;
         let written = out.flush().map_err(io_error("write", &path))?;
 
@@ -104,7 +104,7 @@ impl BackupPipe {
         // The thread has sent its result, and is ending.
         let _ = verifier.join();
 
-        if is_sealed {
+        if is_encrypted_by_node {
             return Ok(None);
         }
         verified.map(|verified| Some(VerifiedBackup { bytes: written, ..verified }))

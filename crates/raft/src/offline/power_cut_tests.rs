@@ -25,7 +25,7 @@ const DIR: &str = "/data";
 const NOW: UnixMs = UnixMs(1_800_000_000_000);
 /// Number of `SeenOnce` rows in the backup. There are enough that a restore needs several disk
 /// writes.
-const PROOFS: u8 = 20;
+const SEEN_ONCE_ROWS: u8 = 20;
 
 /// A clock that always reads one minute after the backup was made.
 struct RestoreClock;
@@ -59,18 +59,21 @@ fn operations() -> Vec<Operation> {
         key: KeyMaterial([7; 32]),
         reuse_name: false,
     };
-    let seen = |nth: u8| {
+    let seen_once = |nth: u8| {
         let kind = RecordKind::new("dpop").unwrap();
         let issuer = IssuerId::new("web").unwrap();
         let key = KeyDigest([nth; 16]);
         let expires_at = NOW.plus(DurationMs::from_secs(3_600));
         Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at: None })
     };
-    [Operation::CreateTenant(create)].into_iter().chain((0..PROOFS).map(seen)).collect()
+    [Operation::CreateTenant(create)]
+        .into_iter()
+        .chain((0..SEEN_ONCE_ROWS).map(seen_once))
+        .collect()
 }
 
 /// Creates a backup of a small state on an in-memory disk, and opens it.
-fn backup() -> BackupInput {
+fn create_backup() -> BackupInput {
     let disk = MemDisk::new();
     for dir in ["/old", "/operator"] {
         disk.create_dir_all(Path::new(dir)).unwrap();
@@ -91,7 +94,7 @@ fn backup() -> BackupInput {
         let meta = machine.meta().clone();
         let level = Level::FIRST;
         let applied = log_id(1, 7, index);
-        let (rows, form) = MarkerForm::restored(meta, level, applied, &membership());
+        let (rows, form) = MarkerForm::for_restored_state(meta, level, applied, &membership());
         changes.commit(Marker { index, rows, opaque: form.encode() });
     }
 
@@ -132,7 +135,7 @@ impl RestoreHost {
         };
         let log = LogOptions { inline: true, segment_bytes: 4 << 10, ..LogOptions::default() };
         let disk = Arc::new(self.disk.clone());
-        restore_on(&Target { disk, log }, source, &restore, &RestoreClock)
+        restore_to_target(&RestoreTarget { disk, log }, source, &restore, &RestoreClock)
     }
 
     fn crash(&self, loss: Loss) {
@@ -142,7 +145,7 @@ impl RestoreHost {
     /// Reads the directory's `STAMP` file in the same way as a starting node.
     fn read_stamp(&self) -> Result<Option<Stamp>, DataDirError> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        DataDir::open(disk, Path::new(DIR), ExpectedOwner::default()).map(|dir| dir.stamped())
+        DataDir::open(disk, Path::new(DIR), ExpectedOwner::default()).map(|dir| dir.current_stamp())
     }
 
     fn clear_dir(&self) {
@@ -157,14 +160,14 @@ impl RestoreHost {
 
         let log_dir = Path::new(DIR).join("log");
         let state_dir = Path::new(DIR).join("state");
-        let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
-        parts.check_log_exists().unwrap();
+        let node_dirs = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
+        node_dirs.check_log_exists().unwrap();
 
         let options = LogOptions { inline: true, segment_bytes: 4 << 10, ..LogOptions::default() };
         let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, options).unwrap();
         let (state, report) = State::open(disk, &state_dir, StateOptions::default()).unwrap();
         assert_eq!(report.findings, [], "the state must need no repair");
-        parts.check(&log, true).unwrap();
+        node_dirs.check(&log, true).unwrap();
         let base = state.base().map(|base| base.marker.index);
         check_continuity(&log.state(), state.marker().map(|marker| marker.index), base).unwrap();
         assert!(log.state().vote.is_some(), "the log must contain a vote");
@@ -175,7 +178,7 @@ impl RestoreHost {
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
         assert_eq!(digests.fold(0, u128::wrapping_add), form.meta().rows);
         let proofs = rows.iter().filter(|(key, _)| jeton_core::inspect::kind_name(key) == "seen");
-        assert_eq!(proofs.count(), usize::from(PROOFS));
+        assert_eq!(proofs.count(), usize::from(SEEN_ONCE_ROWS));
     }
 }
 
@@ -189,7 +192,7 @@ enum RestoreState {
 
 /// Returns the state in which a power failure has left the directory. If the restore is incomplete,
 /// also checks that a second attempt succeeds.
-fn restore_state(target: RestoreHost, source: &BackupInput) -> RestoreState {
+fn inspect_and_retry_restore(target: RestoreHost, source: &BackupInput) -> RestoreState {
     let outcome = match target.read_stamp() {
         Ok(None) => RestoreState::Nothing,
         Err(DataDirError::HalfRestored { .. }) => {
@@ -216,30 +219,30 @@ const LOSSES: [Loss; 4] =
     [Loss::Unsynced, Loss::Nothing, Loss::Some(0x5a5a), Loss::Some(0xdead_beef)];
 
 #[test]
-fn power_cut_leaves_restore_absent_complete_or_marked_partial() {
+fn power_cut_during_restore_never_leaves_a_usable_partial_directory() {
     let key = Passphrase::new(b"key".to_vec()).map(Arc::new);
     let encrypted = OperatorKeys { current: key, cost: Cost(1), ..OperatorKeys::default() };
-    cut_at_every_call(&OperatorKeys::default(), &LOSSES);
-    cut_at_every_call(&encrypted, &LOSSES[2..3]);
+    cut_power_at_every_disk_operation(&OperatorKeys::default(), &LOSSES);
+    cut_power_at_every_disk_operation(&encrypted, &LOSSES[2..3]);
 }
 
 /// Cuts the power after 0, 1, 2, … disk operations, until a restore runs to completion.
-fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
-    let source = backup();
-    let mut seen = BTreeSet::new();
+fn cut_power_at_every_disk_operation(keys: &OperatorKeys, losses: &[Loss]) {
+    let source = create_backup();
+    let mut observed_states = BTreeSet::new();
     for loss in losses.iter().copied() {
         let mut last = RestoreState::Nothing;
         for calls in 0.. {
             let target = RestoreHost { keys: keys.clone(), ..RestoreHost::default() };
             target.disk.stop_after(calls);
-            let restored = target.restore(&source);
+            let result = target.restore(&source);
 
             if !target.disk.stopped() {
                 // The restore finished before the power was cut.
-                restored.unwrap();
+                result.unwrap();
                 target.crash(loss);
                 assert_eq!(
-                    restore_state(target, &source),
+                    inspect_and_retry_restore(target, &source),
                     RestoreState::Complete,
                     "a finished restore must survive a power cut"
                 );
@@ -247,15 +250,15 @@ fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
                 break;
             }
 
-            restored.unwrap_err();
+            result.unwrap_err();
             target.crash(loss);
-            let outcome = restore_state(target, &source);
+            let outcome = inspect_and_retry_restore(target, &source);
             // A later power cut must never leave less progress than an earlier one.
             assert!(outcome >= last, "{outcome:?} after {calls} calls, {last:?} before");
             last = outcome;
-            seen.insert(format!("{last:?}"));
+            observed_states.insert(format!("{last:?}"));
         }
     }
 
-    assert_eq!(seen.len(), 3, "{seen:?}");
+    assert_eq!(observed_states.len(), 3, "{observed_states:?}");
 }

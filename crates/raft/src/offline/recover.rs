@@ -35,9 +35,9 @@ use jeton_core::{backup, inspect};
 use jeton_storage::state::{Marker, write_backup};
 
 use super::file::BackupInput;
-use super::header::header;
+use super::header::build_header;
 use super::inspect::Inspection;
-use super::{OfflineError, Restore, RestoreReport, Target, restore_on};
+use super::{OfflineError, Restore, RestoreReport, RestoreTarget, restore_to_target};
 use crate::peer::handler::Identity;
 use crate::time::clock::{Clock, SystemClock};
 use crate::types::NodeId;
@@ -99,22 +99,22 @@ pub fn recover(
     // Convert the base file into a temporary backup.
     let clock = SystemClock;
     let identity = Identity { cluster: stamp.cluster, node: stamp.node };
-    let header = |marker: &Marker, rows: u64| {
-        header(marker, &base.path, identity, clock.wall(), rows).map(|header| header.encode())
+    let encode_header = |marker: &Marker, rows: u64| {
+        build_header(marker, &base.path, identity, clock.wall(), rows).map(|header| header.encode())
     };
     let path = scratch.join("survived");
     let (file, bytes) =
-        write_backup(disk.as_ref(), &base.path, &path, &strip_for_recovery, &header)
+        write_backup(disk.as_ref(), &base.path, &path, &strip_for_recovery, &encode_header)
             .map_err(OfflineError::File)?;
     let source = BackupInput { path, file, bytes, encrypted: false, key: None };
 
     // Restore that backup. The tenants in `keep` are exempt from the cutoff.
-    let all_tenants = || super::read_all(&source).map(|verified| verified.survey.tenants);
+    let all_tenants = || super::read_and_verify(&source).map(|verified| verified.survey.tenants);
     let restore = Restore {
         keep: if revoke_all { BTreeSet::new() } else { all_tenants()? },
         ..restore.clone()
     };
-    let restored = restore_on(&Target::default(), &source, &restore, &clock)?;
+    let restored = restore_to_target(&RestoreTarget::default(), &source, &restore, &clock)?;
 
     let meta = &restored.backup.header.meta;
     Ok(RecoveryReport {

@@ -14,7 +14,7 @@ pub(crate) struct Addresses(Mutex<BTreeMap<NodeId, KnownAddress>>);
 
 struct KnownAddress {
     /// The address in the log; `None` until the log was read.
-    logged: Option<Member>,
+    in_log: Option<Member>,
     current: Member,
 }
 
@@ -31,14 +31,14 @@ impl Addresses {
             // Keep an address that the member has reported, unless its address in the log has
             // changed.
             let current = match previous.remove(node) {
-                Some(KnownAddress { logged, current })
-                    if logged.as_ref().is_none_or(|address| address == member) =>
+                Some(KnownAddress { in_log, current })
+                    if in_log.as_ref().is_none_or(|address| address == member) =>
                 {
                     current
                 }
                 _ => member.clone(),
             };
-            known.insert(*node, KnownAddress { logged: Some(member.clone()), current });
+            known.insert(*node, KnownAddress { in_log: Some(member.clone()), current });
         }
     }
 
@@ -48,7 +48,7 @@ impl Addresses {
         match known.get_mut(&node) {
             Some(known) if known.current == *to => return false,
             Some(known) => known.current = to.clone(),
-            None => drop(known.insert(node, KnownAddress { logged: None, current: to.clone() })),
+            None => drop(known.insert(node, KnownAddress { in_log: None, current: to.clone() })),
         }
         true
     }
@@ -60,8 +60,8 @@ impl Addresses {
 
     /// Returns a member's addresses as recorded in the Raft log, or `None` if the latest membership
     /// read from the log doesn't contain the node.
-    pub(crate) fn logged(&self, node: NodeId) -> Option<Member> {
-        self.0.lock().get(&node)?.logged.clone()
+    pub(crate) fn get_from_log(&self, node: NodeId) -> Option<Member> {
+        self.0.lock().get(&node)?.in_log.clone()
     }
 
     /// The peer addresses of all members.
@@ -73,7 +73,7 @@ impl Addresses {
     pub(crate) fn uncommitted_moves(&self) -> BTreeMap<NodeId, Member> {
         let known = self.0.lock();
         let changed = known.iter().filter(|(_, address)| {
-            address.logged.as_ref().is_some_and(|logged| *logged != address.current)
+            address.in_log.as_ref().is_some_and(|logged| *logged != address.current)
         });
         changed.map(|(node, address)| (*node, address.current.clone())).collect()
     }
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn address_reported_before_log_is_read_is_kept() {
+    fn first_log_update_does_not_overwrite_reported_address() {
         let addresses = Addresses::default();
         assert!(addresses.record_move(3, &member_at("b")));
         addresses.update_from_log([(&3, &member_at("a"))].into_iter());

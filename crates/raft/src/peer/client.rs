@@ -58,7 +58,7 @@ use vote_stream::{PersistedVote, VoteStreams};
 /// Timeout for a health report. A slower report is useless for comparing clocks.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for subscribing to the leader's early commit notifications: see [`Peers::promises`].
-const PROMISES_TIMEOUT: Duration = Duration::from_secs(2);
+const PROMISE_SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of an RPC to a known member. The error contains the member's node id.
 type CallResult<T> = Result<T, CallError>;
@@ -108,14 +108,14 @@ impl Peers {
     }
 
     /// Drops the connections to a peer that was removed or has a new address.
-    pub fn forget(&self, address: &str) {
-        self.connections.forget(address);
+    pub fn drop_connections(&self, address: &str) {
+        self.connections.drop_connections(address);
     }
 
     /// Makes the next call to node `to` open a new connection. Use this after a call got no
     /// response. Calls in flight keep the old connection.
     pub(super) fn reconnect(&self, to: NodeId, address: &str, lane: Lane) {
-        self.connections.replace(address, to, lane);
+        self.connections.drop_unresponsive(address, to, lane);
     }
 
     /// Logs a failed vote request, but only if the error changed: openraft retries several times a
@@ -127,10 +127,10 @@ impl Peers {
             return;
         };
 
-        let why = error.to_string();
-        if vote_errors.get(&peer) != Some(&why) {
-            tracing::warn!(peer, why, "a node could not be asked for its vote");
-            vote_errors.insert(peer, why);
+        let reason = error.to_string();
+        if vote_errors.get(&peer) != Some(&reason) {
+            tracing::warn!(peer, why = reason, "a node could not be asked for its vote");
+            vote_errors.insert(peer, reason);
         }
     }
 
@@ -145,8 +145,10 @@ impl Peers {
     }
 
     /// Returns a member's current peer address, or `address_in_log` if none is known.
-    pub(super) fn address(&self, node: NodeId, logged: &str) -> String {
-        self.addresses.get(node).map_or_else(|| logged.to_owned(), |member| member.peer_addr)
+    pub(super) fn address(&self, node: NodeId, address_in_log: &str) -> String {
+        self.addresses
+            .get(node)
+            .map_or_else(|| address_in_log.to_owned(), |member| member.peer_addr)
     }
 
     /// Wraps a message in a request whose headers identify the cluster, this node and the receiver
@@ -188,7 +190,7 @@ impl Peers {
         append: pb::AppendRequest,
         rpc_timeout: Duration,
     ) -> PeerResult<StreamAppendResult<TypeConfig>> {
-        self.recipients.wait(to, address, rpc_timeout).await?;
+        self.recipients.wait_until_allowed(to, address, rpc_timeout).await?;
 
         let mut client = self.raft_client(to, address, Lane::Liveness)?;
         let message = pb::HeartbeatRequest { append: Some(append) };
@@ -255,7 +257,9 @@ impl Peers {
                 stamp: UnixMs(confirmed.stamp_unix_ms),
             }),
             Some(Case::NotLeader(not_leader)) => Err(not_leader_from_pb(not_leader).into()),
-            Some(Case::NoQuorum(_)) => Err(refused(to, "no quorum confirmed its leadership in time")),
+            Some(Case::NoQuorum(_)) => {
+                Err(refused(to, "no quorum confirmed its leadership in time"))
+            }
             Some(Case::Stopping(_)) => Err(refused(to, "it is stopping")),
             None => Err(refused(to, "the read index response has no result")),
         }
@@ -271,8 +275,9 @@ impl Peers {
         let address = &self.address(to, &member.peer_addr);
         let mut client = self.leader_client(to, address, Lane::Log).map_err(attach_node_id(to))?;
         let call = client.promises(self.request_to(pb::PromisesRequest {}, to));
-        let promises =
-            call_with_timeout(PROMISES_TIMEOUT, address, call).await.map_err(attach_node_id(to))?;
+        let promises = call_with_timeout(PROMISE_SUBSCRIPTION_TIMEOUT, address, call)
+            .await
+            .map_err(attach_node_id(to))?;
 
         let entry = |promise: Result<pb::PromisesResponse, _>| promise.ok()?.entry;
         Ok(promises
@@ -280,20 +285,20 @@ impl Peers {
     }
 
     /// Measures the round-trip time to a member. Returns `None` if it doesn't respond.
-    pub async fn round_trip(
+    pub async fn measure_round_trip(
         &self,
         to: NodeId,
         member: &Member,
         deadline: Instant,
     ) -> Option<Duration> {
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         let response =
             tokio::time::timeout_at(deadline, self.votes.query(self, to, &member.peer_addr)).await;
-        matches!(response, Ok(Ok(PersistedVote::Vote(_)))).then(|| sent.elapsed())
+        matches!(response, Ok(Ok(PersistedVote::Vote(_)))).then(|| sent_at.elapsed())
     }
 
     /// Relays a client's read to the leader. The response is empty if the leader can't serve it.
-    pub async fn read(
+    pub async fn relay_read(
         &self,
         to: NodeId,
         member: &Member,
@@ -311,7 +316,7 @@ impl Peers {
 
     /// Returns whether a member follows the leader of `vote`. Uses a heartbeat, which every release
     /// supports.
-    pub async fn follows(
+    pub async fn is_following(
         &self,
         to: NodeId,
         member: &Member,
@@ -333,12 +338,12 @@ impl Peers {
         &self,
         to: NodeId,
         member: &Member,
-        lost: Vote,
+        lost_vote: Vote,
         rpc_timeout: Duration,
     ) {
         let mut network = self.network(to, member, Lane::Liveness);
         // A leadership transfer from the leader to itself has only one effect: it ends the lease.
-        let request = TransferLeaderRequest::new(lost, lost.leader_id.node_id, None);
+        let request = TransferLeaderRequest::new(lost_vote, lost_vote.leader_id.node_id, None);
         if let Err(error) = network.transfer_leader(request, RPCOption::new(rpc_timeout)).await {
             tracing::debug!(peer = to, %error, "a member was not released from its lease");
         }
@@ -353,13 +358,15 @@ impl Peers {
         vote: &Vote,
     ) -> CallResult<Option<bool>> {
         match self.votes.query(self, to, &member.peer_addr).await.map_err(attach_node_id(to))? {
-            PersistedVote::Vote(held) => Ok(Some(held.is_none_or(|held| *vote >= held))),
+            PersistedVote::Vote(persisted) => {
+                Ok(Some(persisted.is_none_or(|persisted| *vote >= persisted)))
+            }
             PersistedVote::Unknown => Ok(None),
         }
     }
 
     /// Sends this node's health report to the leader.
-    pub async fn report(
+    pub async fn send_report(
         &self,
         to: NodeId,
         member: &Member,
@@ -403,7 +410,7 @@ impl Peers {
                 median: accepted.median_unix_ms.map(UnixMs),
                 clock: accepted.clock_unix_ms.map(UnixMs),
                 agreed: digests_from_pb(accepted.agreed)
-                    .map_err(|broken| refused(to, &broken.to_string()))?,
+                    .map_err(|error| refused(to, &error.to_string()))?,
                 known_address: Some(accepted.known_address).filter(|address| !address.is_empty()),
                 cluster: accepted.cluster.map(health_from_pb),
                 base_turn_taken: accepted.base_turn_taken,
@@ -414,7 +421,7 @@ impl Peers {
     }
 
     /// Waits until a member has applied `position`, and returns whether it did before the deadline.
-    pub async fn applied(
+    pub async fn wait_until_applied(
         &self,
         to: NodeId,
         member: &Member,
@@ -497,9 +504,7 @@ impl JoinClient {
             Some(Case::Accepted(_)) => Ok(OfferResponse::Accepted),
             Some(Case::Refused(reason)) => Ok(OfferResponse::Refused(reason)),
             Some(Case::Later(reason)) => Ok(OfferResponse::RetryLater(reason)),
-            None => {
-                Err(PeerCallError::malformed(address, "the offer response has no result"))
-            }
+            None => Err(PeerCallError::malformed(address, "the offer response has no result")),
         }
     }
 }

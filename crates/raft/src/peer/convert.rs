@@ -46,10 +46,10 @@ impl From<MalformedMessage> for tonic::Status {
 }
 
 /// The result of reading a peer's message.
-pub(crate) type Decoded<T> = Result<T, MalformedMessage>;
+pub(crate) type DecodeResult<T> = Result<T, MalformedMessage>;
 
 /// Unwraps a required field, or fails with the message `missing`.
-pub(crate) fn required<T>(field: Option<T>, missing: &str) -> Decoded<T> {
+pub(crate) fn required<T>(field: Option<T>, missing: &str) -> DecodeResult<T> {
     field.ok_or_else(|| MalformedMessage::new(missing))
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn vote_to_pb(vote: &Vote) -> pb::Vote {
     pb::Vote { term: leader.term, node_id: leader.node_id, committed: vote.is_committed() }
 }
 
-pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Decoded<Vote> {
+pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> DecodeResult<Vote> {
     let vote = required(vote, "it has no vote")?;
     Ok(types::vote(vote.term, vote.node_id, vote.committed))
 }
@@ -77,7 +77,7 @@ pub(crate) fn leadership_to_pb(id: LeadershipId) -> pb::Leadership {
     pb::Leadership { vote: Some(vote_to_pb(&id.vote)), membership }
 }
 
-pub(crate) fn leadership_from_pb(id: pb::Leadership) -> Decoded<LeadershipId> {
+pub(crate) fn leadership_from_pb(id: pb::Leadership) -> DecodeResult<LeadershipId> {
     Ok(LeadershipId { vote: vote_from_pb(id.vote)?, membership: id.membership.map(log_id_from_pb) })
 }
 
@@ -86,7 +86,7 @@ fn entry_to_pb(entry: &Entry) -> pb::LogEntry {
     pb::LogEntry { log_id: Some(log_id_to_pb(&entry.log_id)), kind: u32::from(kind), payload }
 }
 
-fn entry_from_pb(entry: pb::LogEntry) -> Decoded<Entry> {
+fn entry_from_pb(entry: pb::LogEntry) -> DecodeResult<Entry> {
     let id = required(entry.log_id, "an entry has no log id")?;
     let kind =
         u8::try_from(entry.kind).map_err(|_| MalformedMessage::new("unknown kind of entry"))?;
@@ -104,12 +104,12 @@ pub(crate) fn append_to_pb(request: &AppendRequest) -> pb::AppendRequest {
 }
 
 /// Decodes an append request. Rejects non-consecutive entries, which would leave a gap in the log.
-pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Decoded<AppendRequest> {
+pub(crate) fn append_from_pb(request: pb::AppendRequest) -> DecodeResult<AppendRequest> {
     let previous = request.previous.map(log_id_from_pb);
-    let first = previous.as_ref().map_or(0, |id| id.index.saturating_add(1));
+    let first_index = previous.as_ref().map_or(0, |id| id.index.saturating_add(1));
 
     let mut entries = Vec::with_capacity(request.entries.len());
-    for (next, entry) in (first..).zip(request.entries) {
+    for (next, entry) in (first_index..).zip(request.entries) {
         let entry = entry_from_pb(entry)?;
         if entry.log_id.index != next {
             let found = entry.log_id.index;
@@ -136,7 +136,7 @@ pub(crate) fn append_result_to_pb(result: &AppendResult) -> pb::AppendResponse {
     pb::AppendResponse { result: Some(case) }
 }
 
-pub(crate) fn append_result_from_pb(response: pb::AppendResponse) -> Decoded<AppendResult> {
+pub(crate) fn append_result_from_pb(response: pb::AppendResponse) -> DecodeResult<AppendResult> {
     use pb::append_response::Result as Case;
     Ok(match required(response.result, "the append response has no result")? {
         Case::Matched(matched) => Ok(matched.last.map(log_id_from_pb)),
@@ -153,7 +153,7 @@ pub(crate) fn vote_request_to_pb(request: &VoteRequest) -> pb::VoteRequest {
     }
 }
 
-pub(crate) fn vote_request_from_pb(request: pb::VoteRequest) -> Decoded<VoteRequest> {
+pub(crate) fn vote_request_from_pb(request: pb::VoteRequest) -> DecodeResult<VoteRequest> {
     Ok(VoteRequest {
         vote: vote_from_pb(request.vote)?,
         last_log_id: request.last.map(log_id_from_pb),
@@ -169,7 +169,7 @@ pub(crate) fn vote_response_to_pb(response: &VoteResponse) -> pb::VoteResponse {
     }
 }
 
-pub(crate) fn vote_response_from_pb(response: pb::VoteResponse) -> Decoded<VoteResponse> {
+pub(crate) fn vote_response_from_pb(response: pb::VoteResponse) -> DecodeResult<VoteResponse> {
     Ok(VoteResponse {
         vote: vote_from_pb(response.vote)?,
         vote_granted: response.granted,
@@ -185,7 +185,9 @@ pub(crate) fn transfer_to_pb(request: &TransferRequest) -> pb::TransferLeaderReq
     }
 }
 
-pub(crate) fn transfer_from_pb(request: pb::TransferLeaderRequest) -> Decoded<TransferRequest> {
+pub(crate) fn transfer_from_pb(
+    request: pb::TransferLeaderRequest,
+) -> DecodeResult<TransferRequest> {
     let from = vote_from_pb(request.from_leader)?;
     Ok(TransferRequest::new(from, request.to_node_id, request.last.map(log_id_from_pb)))
 }
@@ -212,7 +214,7 @@ pub(crate) fn transfer_result_to_pb(result: &TransferResponse) -> pb::TransferLe
 
 pub(crate) fn transfer_result_from_pb(
     response: pb::TransferLeaderResponse,
-) -> Decoded<TransferResponse> {
+) -> DecodeResult<TransferResponse> {
     use pb::transfer_leader_response::Result as Case;
     Ok(match required(response.result, "the transfer response has no result")? {
         Case::Accepted(_) => Ok(()),
@@ -220,9 +222,9 @@ pub(crate) fn transfer_result_from_pb(
             expected: vote_from_pb(changed.expected)?,
             actual: vote_from_pb(changed.actual)?,
         }),
-        Case::LogNotFlushed(behind) => Err(TransferLeaderError::LogNotFlushed {
-            expected: behind.expected.map(log_id_from_pb),
-            actual: behind.actual.map(log_id_from_pb),
+        Case::LogNotFlushed(not_flushed) => Err(TransferLeaderError::LogNotFlushed {
+            expected: not_flushed.expected.map(log_id_from_pb),
+            actual: not_flushed.actual.map(log_id_from_pb),
         }),
     })
 }
@@ -248,7 +250,7 @@ pub(crate) fn snapshot_begin_to_pb(
 
 pub(crate) fn snapshot_begin_from_pb(
     begin: pb::SnapshotBegin,
-) -> Decoded<(Vote, SnapshotMeta, String, u64)> {
+) -> DecodeResult<(Vote, SnapshotMeta, String, u64)> {
     let stored = required(begin.membership, "a snapshot without membership")?;
     let membership = decode_membership(&stored.membership).map_err(MalformedMessage::new)?;
     let meta = SnapshotMeta {
@@ -290,16 +292,16 @@ pub(crate) fn digests_to_pb(digests: &[(Position, StateDigest)]) -> Vec<pb::Stat
 
 pub(crate) fn digests_from_pb(
     digests: Vec<pb::StateDigest>,
-) -> Decoded<Vec<(Position, StateDigest)>> {
-    let from_pb = |sent: pb::StateDigest| {
-        let bytes = <[u8; 16]>::try_from(sent.digest.as_ref())
+) -> DecodeResult<Vec<(Position, StateDigest)>> {
+    let from_pb = |message: pb::StateDigest| {
+        let bytes = <[u8; 16]>::try_from(message.digest.as_ref())
             .map_err(|_| MalformedMessage::new("a digest that isn't 16 bytes long"))?;
-        Ok((Position(sent.position), StateDigest(u128::from_be_bytes(bytes))))
+        Ok((Position(message.position), StateDigest(u128::from_be_bytes(bytes))))
     };
     digests.into_iter().map(from_pb).collect()
 }
 
-fn identity_from_pb(cluster: &[u8], node: NodeId) -> Decoded<Identity> {
+fn identity_from_pb(cluster: &[u8], node: NodeId) -> DecodeResult<Identity> {
     let cluster = ClusterId::from_slice(cluster).map_err(MalformedMessage::new)?;
     Ok(Identity { cluster, node })
 }
@@ -324,7 +326,7 @@ pub(crate) fn probe_response_to_pb(probe: &ProbeResponse) -> pb::ProbeResponse {
     }
 }
 
-pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeResponse> {
+pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> DecodeResult<ProbeResponse> {
     let identity = if probe.cluster_id.is_empty() {
         None
     } else {
@@ -370,7 +372,7 @@ pub(crate) fn offer_to_pb(offer: &Offer) -> pb::OfferRequest {
     }
 }
 
-pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> Decoded<Offer> {
+pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> DecodeResult<Offer> {
     let purpose = match offer.purpose() {
         pb::offer_request::Purpose::Bootstrap => Purpose::Bootstrap { expected: offer.expected },
         pb::offer_request::Purpose::Join => Purpose::Join { voter: offer.voter },
@@ -404,7 +406,7 @@ pub(crate) fn introduction_to_pb(introduction: &Introduction) -> pb::Introductio
 
 pub(crate) fn introduction_from_pb(
     introduction: Option<pb::Introduction>,
-) -> Decoded<Introduction> {
+) -> DecodeResult<Introduction> {
     let introduction = required(introduction, "the introduction is missing")?;
     let incarnation = <[u8; 16]>::try_from(introduction.incarnation.as_ref())
         .map_err(|_| MalformedMessage::new("an incarnation that isn't 16 bytes long"))?;
@@ -434,7 +436,7 @@ pub(crate) fn introduction_response_to_pb(
 
 pub(crate) fn introduction_response_from_pb(
     response: pb::IntroduceResponse,
-) -> Decoded<IntroductionResponse> {
+) -> DecodeResult<IntroductionResponse> {
     use pb::introduce_response::Result as Case;
     let result = match response.result {
         Some(Case::Met(introduction)) => {

@@ -268,7 +268,7 @@ pub trait ForwardSink: Send + Sync {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
 
     /// Reports where in its log the leader has appended the command with `tag`.
-    fn placed(self: Arc<Self>, _tag: u64, _place: CommandLocation) {}
+    fn on_appended(self: Arc<Self>, _tag: u64, _location: CommandLocation) {}
 
     /// Reports that the stream has ended. Called exactly once, after the last reply. The outcome of
     /// all pending commands is unknown, unless `sent_anything` is `false`: then no command left

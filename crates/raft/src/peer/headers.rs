@@ -36,7 +36,7 @@ pub(super) fn request_with_headers<T>(
 ///
 /// # Errors
 /// `FAILED_PRECONDITION` with a message for the operator of the other node.
-pub(super) fn sender(
+pub(super) fn check_headers(
     headers: &MetadataMap,
     cluster: ClusterId,
     node: NodeId,

@@ -143,10 +143,10 @@ pub struct JoinHandler {
     ///
     /// A count of 0 means that the node waits for an operator to add or initialize it. It then also
     /// accepts a bootstrap offer from any node that an operator has initialized.
-    expected: Mutex<Option<(usize, Vec<String>)>>,
+    expected_members: Mutex<Option<(usize, Vec<String>)>>,
     foreign_cluster: Mutex<Option<(ClusterId, String)>>,
     view_source: Mutex<Option<ViewSource>>,
-    stamped: watch::Sender<Option<Identity>>,
+    stored_identity: watch::Sender<Option<Identity>>,
 }
 
 impl JoinHandler {
@@ -155,7 +155,7 @@ impl JoinHandler {
     pub fn new(dir: Arc<DataDir>, member: Member, formed: bool, boot_id: u64) -> Self {
         // An unreadable directory is already reported when it is opened.
         let wants_vote = dir.wants_vote().unwrap_or(false);
-        let stamp = dir.stamped().map(|s| Identity { cluster: s.cluster, node: s.node });
+        let stamp = dir.current_stamp().map(|s| Identity { cluster: s.cluster, node: s.node });
         Self {
             member,
             boot_id,
@@ -164,10 +164,10 @@ impl JoinHandler {
             formed: AtomicBool::new(formed),
             wants_vote: Arc::new(AtomicBool::new(wants_vote)),
             offer_lock: Mutex::new(()),
-            expected: Mutex::default(),
+            expected_members: Mutex::default(),
             foreign_cluster: Mutex::default(),
             view_source: Mutex::default(),
-            stamped: watch::Sender::new(stamp),
+            stored_identity: watch::Sender::new(stamp),
         }
     }
 
@@ -188,19 +188,19 @@ impl JoinHandler {
 
     /// Returns this node's cluster id and node id, or `None` if it has not been assigned any yet.
     pub fn identity(&self) -> Option<Identity> {
-        *self.stamped.borrow()
+        *self.stored_identity.borrow()
     }
 
     /// Waits until an identity is stored in the data directory, and returns it.
-    pub async fn stamped(&self) -> Identity {
-        let mut stamped = self.stamped.subscribe();
-        let found = stamped.wait_for(Option::is_some).await.ok().and_then(|found| *found);
+    pub async fn wait_for_identity(&self) -> Identity {
+        let mut receiver = self.stored_identity.subscribe();
+        let identity = receiver.wait_for(Option::is_some).await.ok().and_then(|identity| *identity);
         // The sender exists as long as `self`.
-        found.unwrap_or_else(|| unreachable!("the wait ends only once the identity is set"))
+        identity.unwrap_or_else(|| unreachable!("the wait ends only once the identity is set"))
     }
 
     /// Returns whether this node has a log, which shows that its cluster has been formed.
-    pub fn formed(&self) -> bool {
+    pub fn is_formed(&self) -> bool {
         self.formed.load(Ordering::Acquire)
     }
 
@@ -217,12 +217,12 @@ impl JoinHandler {
 
     /// Sets the number and the addresses of the initial members, as given by the bootstrap flags.
     pub(crate) fn set_expected_members(&self, count: usize, first_members: Vec<String>) {
-        *self.expected.lock() = Some((count, first_members));
+        *self.expected_members.lock() = Some((count, first_members));
     }
 
     /// Reads the stored plan for a new cluster, if an operator has ordered this node to form one
     /// and the node has its identity from that plan.
-    pub(crate) async fn plan(self: Arc<Self>) -> io::Result<Option<InitPlan>> {
+    pub(crate) async fn read_plan(self: Arc<Self>) -> io::Result<Option<InitPlan>> {
         worker::run("plan", move || InitPlan::read(&self.dir)).await?
     }
 
@@ -233,7 +233,7 @@ impl JoinHandler {
 
     #[cfg(test)]
     pub(crate) fn expected_members(&self) -> Option<Vec<String>> {
-        self.expected.lock().as_ref().map(|(_, first_members)| first_members.clone())
+        self.expected_members.lock().as_ref().map(|(_, first_members)| first_members.clone())
     }
 
     /// Records that the node at `address` belongs to an existing cluster. Returns whether that
@@ -253,11 +253,11 @@ impl JoinHandler {
     /// Builds the response to the `Probe` RPC. The cluster is reported as formed once a leader has
     /// sent this node a list of members, even if the node has only just received its identity.
     pub(crate) fn probe_response(&self) -> ProbeResponse {
-        let known = self.view_source.lock().clone();
-        let view = known.map(|known| known()).unwrap_or_default();
+        let view_source = self.view_source.lock().clone();
+        let view = view_source.map(|view_source| view_source()).unwrap_or_default();
         ProbeResponse {
             identity: self.identity(),
-            formed: self.formed() || !view.members.is_empty(),
+            formed: self.is_formed() || !view.members.is_empty(),
             member: self.member.clone(),
             boot_id: self.boot_id,
             level: self.level,
@@ -267,23 +267,28 @@ impl JoinHandler {
 
     /// Accepts or refuses an offer of membership. On success, the offered identity is durably
     /// stored.
-    pub(crate) async fn offer(self: Arc<Self>, offer: Offer) -> Result<(), OfferRefused> {
-        let decided = worker::run("offer", move || self.decide(&offer)).await;
-        decided.map_err(OfferRefused::Worker)?
+    pub(crate) async fn handle_offer(
+        self: Arc<Self>,
+        handle_offer: Offer,
+    ) -> Result<(), OfferRefused> {
+        let result = worker::run("offer", move || self.evaluate_offer(&handle_offer)).await;
+        result.map_err(OfferRefused::Worker)?
     }
 
-    fn decide(&self, offer: &Offer) -> Result<(), OfferRefused> {
+    fn evaluate_offer(&self, offer: &Offer) -> Result<(), OfferRefused> {
         let _guard = self.offer_lock.lock();
         self.check_receiver(offer)?;
 
         // A node that already has an identity accepts only a retry of the same offer, and only
         // until its cluster is formed.
         match self.identity() {
-            Some(found) if found == offer.identity && !self.probe_response().formed => {
+            Some(existing) if existing == offer.identity && !self.probe_response().formed => {
                 return self.record_voter_intent(offer).map_err(OfferRefused::Stamp);
             }
-            Some(found) if found == offer.identity => return Err(OfferRefused::Member(found)),
-            Some(found) => return Err(OfferRefused::Taken(found)),
+            Some(existing) if existing == offer.identity => {
+                return Err(OfferRefused::Member(existing));
+            }
+            Some(existing) => return Err(OfferRefused::Taken(existing)),
             None => {}
         }
 
@@ -294,14 +299,14 @@ impl JoinHandler {
         // Record first whether the node should become a voter, because it starts running as soon as
         // its identity is stored.
         self.record_voter_intent(offer)
-            .and_then(|()| self.stamp(offer.identity))
+            .and_then(|()| self.store_identity(offer.identity))
             .map_err(OfferRefused::Stamp)
     }
 
     fn record_voter_intent(&self, offer: &Offer) -> Result<(), DataDirError> {
-        let wanted = offer.purpose == Purpose::Join { voter: true };
-        self.dir.set_wants_vote(wanted)?;
-        self.wants_vote.store(wanted, Ordering::Release);
+        let wants_vote = offer.purpose == Purpose::Join { voter: true };
+        self.dir.set_wants_vote(wants_vote)?;
+        self.wants_vote.store(wants_vote, Ordering::Release);
         Ok(())
     }
 
@@ -326,7 +331,7 @@ impl JoinHandler {
 
     /// Checks that an offer to form a new cluster is consistent, and matches this node's flags.
     fn check_bootstrap(&self, offer: &Offer, expected: &[String]) -> Result<(), OfferRefused> {
-        let (count, own) = self.expected.lock().clone().ok_or(OfferRefused::Starting)?;
+        let (count, own) = self.expected_members.lock().clone().ok_or(OfferRefused::Starting)?;
         if count > 0 {
             if own != expected {
                 return Err(OfferRefused::OtherFlags { own, offered: expected.to_vec() });
@@ -361,19 +366,19 @@ impl JoinHandler {
         self: Arc<Self>,
         identity: Identity,
     ) -> io::Result<Result<Identity, DataDirError>> {
-        let stamped = worker::run("stamp", move || {
+        let job = worker::run("stamp", move || {
             let _guard = self.offer_lock.lock();
             match self.identity() {
-                Some(found) => Ok(found),
-                None => self.stamp(identity).map(|()| identity),
+                Some(existing) => Ok(existing),
+                None => self.store_identity(identity).map(|()| identity),
             }
         });
-        stamped.await
+        job.await
     }
 
-    fn stamp(&self, identity: Identity) -> Result<(), DataDirError> {
+    fn store_identity(&self, identity: Identity) -> Result<(), DataDirError> {
         self.dir.stamp(identity.cluster, identity.node)?;
-        self.stamped.send_replace(Some(identity));
+        self.stored_identity.send_replace(Some(identity));
         Ok(())
     }
 }

@@ -36,9 +36,9 @@ type StoredNames = BTreeMap<NodeId, Arc<str>>;
 pub(crate) struct MemberNames {
     port: Option<Arc<Port>>,
     /// The certificate name of each member, as stored in the replicated state.
-    known: RwLock<StoredNames>,
+    stored_names: RwLock<StoredNames>,
     /// The names in the certificates that members have presented while this node was the leader.
-    presented: Mutex<BTreeMap<NodeId, Names>>,
+    presented_names: Mutex<BTreeMap<NodeId, Names>>,
     /// The members for which a warning was logged because all names in their certificate are taken.
     warned_members: Mutex<BTreeSet<NodeId>>,
     addresses: OnceLock<Arc<Addresses>>,
@@ -75,7 +75,7 @@ impl MemberNames {
 
     /// The stored name of a member.
     pub(crate) fn get(&self, node: NodeId) -> Option<Arc<str>> {
-        self.known.read().get(&node).cloned()
+        self.stored_names.read().get(&node).cloned()
     }
 
     /// Checks that the certificate in `handshake` allows the caller to act as member `node`.
@@ -89,8 +89,8 @@ impl MemberNames {
         if !self.is_required() {
             return Ok(());
         }
-        let find_member = |node| self.addresses.get().and_then(|all| all.logged(node));
-        check_identity(&self.known.read(), find_member, node, names)
+        let find_member = |node| self.addresses.get().and_then(|all| all.get_from_log(node));
+        check_identity(&self.stored_names.read(), find_member, node, names)
     }
 
     /// Whether callers need a certificate.
@@ -101,7 +101,7 @@ impl MemberNames {
     /// Records the names in a member's certificate. The member must already have proved its
     /// identity with the id of its data directory.
     pub(crate) fn record_presented(&self, node: NodeId, names: Names) {
-        self.presented.lock().insert(node, names);
+        self.presented_names.lock().insert(node, names);
     }
 
     /// The names in this node's own certificate.
@@ -116,38 +116,40 @@ impl MemberNames {
 
     /// Forgets the certificates that members have presented to this node as leader.
     pub(crate) fn forget_presented(&self) {
-        self.presented.lock().clear();
+        self.presented_names.lock().clear();
     }
 
     /// Replaces the cached names with those that the cluster has stored.
-    pub(crate) fn set_stored(&self, known: StoredNames, own: NodeId) {
+    pub(crate) fn set_stored(&self, stored: StoredNames, local_id: NodeId) {
         if let Some(port) = &self.port {
-            let own = known.get(&own).filter(|_| self.is_required());
-            port.set_required_name(own.map(|name| &**name));
+            let local_name = stored.get(&local_id).filter(|_| self.is_required());
+            port.set_required_name(local_name.map(|name| &**name));
         }
-        *self.known.write() = known;
+        *self.stored_names.write() = stored;
     }
 
     /// Returns the commands that assign names to members whose certificate lacks their stored name.
     /// A removed member's name may be reassigned.
     pub(crate) fn pending_assignments(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
-        let all = self.known.read().clone();
-        let presented = self.presented.lock();
+        let all_names = self.stored_names.read().clone();
+        let presented = self.presented_names.lock();
         let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
-        let (mut known, removed_names): (StoredNames, StoredNames) =
-            all.into_iter().partition(|(node, _)| is_member(node));
+        let (mut stored, removed_names): (StoredNames, StoredNames) =
+            all_names.into_iter().partition(|(node, _)| is_member(node));
 
         let mut commands = Vec::new();
         for (node, member) in members {
             let Some(names) = presented.get(node) else { continue };
 
             // A stored name is replaced only if the certificate lacks it and TLS is not required.
-            let fits = known.get(node).map(|name| names.covers(name));
-            if fits == Some(true) || (fits == Some(false) && self.is_required()) {
+            let has_stored_name = stored.get(node).map(|name| names.covers(name));
+            if has_stored_name == Some(true)
+                || (has_stored_name == Some(false) && self.is_required())
+            {
                 continue;
             }
 
-            let Some(name) = choose_name(&known, names, member) else {
+            let Some(name) = choose_name(&stored, names, member) else {
                 if self.warned_members.lock().insert(*node) {
                     let names = names.to_list_text();
                     warn!(node, names, "a member's certificate has no name of its own");
@@ -156,10 +158,12 @@ impl MemberNames {
             };
 
             // If the name belonged to a removed member, release it first.
-            let former = removed_names.iter().filter(|(_, taken)| **taken == name);
-            commands.extend(former.map(|(member, _)| NameMember { member: *member, name: None }));
+            let former_owners = removed_names.iter().filter(|(_, taken)| **taken == name);
+            commands.extend(
+                former_owners.map(|(member, _)| NameMember { member: *member, name: None }),
+            );
             commands.push(NameMember { member: *node, name: Some(Arc::clone(&name)) });
-            known.insert(*node, name);
+            stored.insert(*node, name);
         }
 
         commands
@@ -180,22 +184,22 @@ fn host(member: &Member) -> &str {
 }
 
 /// Chooses an unused name from a member's certificate, preferably its host name.
-fn choose_name(known: &StoredNames, names: &Names, member: &Member) -> Option<Arc<str>> {
+fn choose_name(stored: &StoredNames, names: &Names, member: &Member) -> Option<Arc<str>> {
     let host = host(member);
-    let is_free = |name: &str| known.values().all(|taken| &**taken != name);
-    let is_name = host.parse::<std::net::IpAddr>().is_err();
-    let reached_at = Some(host).filter(|host| is_name && names.covers(host));
-    reached_at.into_iter().chain(names.all()).find(|name| is_free(name)).map(Arc::from)
+    let is_free = |name: &str| stored.values().all(|taken| &**taken != name);
+    let is_dns_name = host.parse::<std::net::IpAddr>().is_err();
+    let host_name = Some(host).filter(|host| is_dns_name && names.covers(host));
+    host_name.into_iter().chain(names.all()).find(|name| is_free(name)).map(Arc::from)
 }
 
 /// Checks that a certificate with `names` may act as `node`. The error describes the mismatch.
 fn check_identity(
-    known: &StoredNames,
+    stored: &StoredNames,
     find_member: impl Fn(NodeId) -> Option<Member>,
     node: NodeId,
     names: &Names,
 ) -> Result<(), String> {
-    if let Some(name) = known.get(&node) {
+    if let Some(name) = stored.get(&node) {
         return if names.covers(name) {
             Ok(())
         } else {
@@ -211,10 +215,10 @@ fn check_identity(
     // the node's host, which shows that the node replaces that member. If the node is not a known
     // member, its certificate must not cover any stored name.
     let (members, removed): (Vec<_>, Vec<_>) =
-        known.iter().partition(|(id, _)| find_member(**id).is_some());
+        stored.iter().partition(|(id, _)| find_member(**id).is_some());
     let covers = |taken: &[(&NodeId, &Arc<str>)]| taken.iter().any(|(_, name)| names.covers(name));
 
-    let is_free = match find_member(node) {
+    let is_allowed = match find_member(node) {
         Some(member) => {
             let taken = |name: &str| members.iter().any(|(_, taken)| &***taken == name);
             names.all().any(|name| !taken(name))
@@ -226,7 +230,7 @@ fn check_identity(
         None => !covers(&members) && !covers(&removed),
     };
 
-    if is_free {
+    if is_allowed {
         Ok(())
     } else {
         Err(format!(
@@ -268,30 +272,32 @@ mod tests {
 
     #[test]
     fn members_sharing_a_certificate_get_distinct_names() {
-        let all = MemberNames::default();
+        let registry = MemberNames::default();
         let members = [
             (1, member_at("127.0.0.1:1")),
             (2, member_at("b.example:2")),
             (3, member_at("127.0.0.1:3")),
         ];
         for node in [1, 2, 3] {
-            all.record_presented(node, names(&["a.example", "b.example", "c.example"]));
+            registry.record_presented(node, names(&["a.example", "b.example", "c.example"]));
         }
 
         let name = |name: &str| Some(name.to_owned());
-        let first = assignments(&all, &members);
+        let first = assignments(&registry, &members);
         assert_eq!(first, [(1, name("a.example")), (2, name("b.example")), (3, name("c.example"))]);
 
         // Node 9 was removed, and node 2 now presents its name.
-        *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "b.example".into())]);
-        let then = assignments(&all, &members);
-        assert_eq!(then[0], (9, None), "the removed member's name must be released first");
-        assert_eq!(then[1..], [(2, name("b.example")), (3, name("c.example"))]);
+        *registry.stored_names.write() =
+            StoredNames::from([(1, "a.example".into()), (9, "b.example".into())]);
+        let second = assignments(&registry, &members);
+        assert_eq!(second[0], (9, None), "the removed member's name must be released first");
+        assert_eq!(second[1..], [(2, name("b.example")), (3, name("c.example"))]);
 
-        all.record_presented(1, names(&["d.example"]));
-        *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "x.example".into())]);
+        registry.record_presented(1, names(&["d.example"]));
+        *registry.stored_names.write() =
+            StoredNames::from([(1, "a.example".into()), (9, "x.example".into())]);
         assert_eq!(
-            assignments(&all, &members[..1]),
+            assignments(&registry, &members[..1]),
             [(1, name("d.example"))],
             "a member with a new certificate gets a new name"
         );

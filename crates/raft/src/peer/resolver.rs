@@ -46,7 +46,7 @@ impl Resolver for SystemResolver {
 #[must_use]
 pub fn uses_dns_discovery(expect: usize, join: &[String]) -> bool {
     let is_host_name =
-        |entry: &String| split_host_port(entry).is_some_and(|(host, _)| !is_address(host));
+        |entry: &String| split_host_port(entry).is_some_and(|(host, _)| !is_ip_address(host));
     match join {
         [single] if expect > 1 => single.starts_with(SRV_PREFIX) || is_host_name(single),
         _ => join.iter().any(|entry| entry.starts_with(SRV_PREFIX)),
@@ -58,7 +58,7 @@ fn split_host_port(entry: &str) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?))
 }
 
-fn is_address(host: &str) -> bool {
+fn is_ip_address(host: &str) -> bool {
     host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok()
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct ResolvedNames {
     pub(crate) addresses: BTreeSet<String>,
     /// The largest number of nodes that any single entry resolves to. Hosts in SRV records count
     /// even if they have no address yet.
-    pub(crate) nodes: usize,
+    pub(crate) node_count: usize,
     /// Each name that can't be resolved now, with the reason. It is tried again next time.
     pub(crate) failures: BTreeSet<String>,
 }
@@ -76,9 +76,9 @@ pub(crate) struct ResolvedNames {
 /// Resolves the entries of `--join`. A failed lookup doesn't affect the other entries.
 pub(crate) async fn resolve_all(resolver: &dyn Resolver, join: &[String]) -> ResolvedNames {
     let mut resolved = ResolvedNames::default();
-    let found = join_all(join.iter().map(|entry| resolve_entry(resolver, entry))).await;
+    let results = join_all(join.iter().map(|entry| resolve_entry(resolver, entry))).await;
 
-    let counts = join.iter().zip(&found).map(|(entry, hosts)| match hosts.as_slice() {
+    let counts = join.iter().zip(&results).map(|(entry, hosts)| match hosts.as_slice() {
         [Ok(addresses)] if !entry.starts_with(SRV_PREFIX) => {
             // A node may have both an IPv4 and an IPv6 address, and must not be counted twice.
             let ipv6 = addresses.iter().filter(|address| address.starts_with('[')).count();
@@ -86,10 +86,10 @@ pub(crate) async fn resolve_all(resolver: &dyn Resolver, join: &[String]) -> Res
         }
         hosts => hosts.len(),
     });
-    resolved.nodes = counts.max().unwrap_or_default();
+    resolved.node_count = counts.max().unwrap_or_default();
 
-    for found in found.into_iter().flatten() {
-        match found {
+    for result in results.into_iter().flatten() {
+        match result {
             Ok(addresses) => resolved.addresses.extend(addresses),
             Err(failure) => {
                 tracing::debug!(failure, "a name in --join can't be resolved");
@@ -109,22 +109,22 @@ async fn resolve_entry(resolver: &dyn Resolver, entry: &str) -> Vec<Result<Vec<S
                 Err(failure) => return vec![Err(failure)],
             }
         }
-        (None, Some((host, port))) if !is_address(host) => vec![(host.to_owned(), port)],
+        (None, Some((host, port))) if !is_ip_address(host) => vec![(host.to_owned(), port)],
         _ => return vec![Ok(vec![entry.to_owned()])],
     };
 
-    let found = hosts.into_iter().map(|(host, port)| async move {
-        let found = with_timeout(&host, resolver.host(host.clone(), port)).await?;
-        Ok(found.iter().map(SocketAddr::to_string).collect())
+    let lookups = hosts.into_iter().map(|(host, port)| async move {
+        let addresses = with_timeout(&host, resolver.host(host.clone(), port)).await?;
+        Ok(addresses.iter().map(SocketAddr::to_string).collect())
     });
-    join_all(found).await
+    join_all(lookups).await
 }
 
 async fn with_timeout<T>(
     name: &str,
-    look_up: BoxFuture<'static, io::Result<T>>,
+    lookup: BoxFuture<'static, io::Result<T>>,
 ) -> Result<T, String> {
-    match timeout(LOOKUP_TIMEOUT, look_up).await {
+    match timeout(LOOKUP_TIMEOUT, lookup).await {
         Ok(found) => found.map_err(|error| format!("{name} ({error})")),
         Err(_) => Err(format!("{name} (no answer within {} s)", LOOKUP_TIMEOUT.as_secs())),
     }
@@ -167,7 +167,7 @@ mod tests {
         let failures =
             ["stuck-host (no answer within 2 s)", "stuck-service (no answer within 2 s)"];
         assert_eq!(Vec::from_iter(found.failures), failures);
-        assert_eq!(found.nodes, 2, "a host without an address is a node, too");
+        assert_eq!(found.node_count, 2, "a host without an address is a node, too");
     }
 
     #[test]

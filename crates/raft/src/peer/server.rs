@@ -65,7 +65,7 @@ pub struct RunningNode<H> {
     raft: Arc<dyn RaftRpc>,
     /// Locked while a snapshot is being received. The value is `true` if the last snapshot was
     /// refused, so that repeated refusals are logged only once.
-    receiving: Arc<tokio::sync::Mutex<bool>>,
+    snapshot_lock: Arc<tokio::sync::Mutex<bool>>,
 }
 
 impl<H: PeerHandler> RunningNode<H> {
@@ -76,7 +76,7 @@ impl<H: PeerHandler> RunningNode<H> {
     }
 
     pub(super) fn with_raft(handler: Arc<H>, raft: Arc<dyn RaftRpc>) -> Self {
-        Self { handler, raft, receiving: Arc::default() }
+        Self { handler, raft, snapshot_lock: Arc::default() }
     }
 }
 
@@ -149,25 +149,25 @@ impl<H: PeerHandler> PeerServer<H> {
             .await
     }
 
-    fn running(&self) -> Result<&RunningNode<H>, Status> {
+    fn running_node(&self) -> Result<&RunningNode<H>, Status> {
         self.shared.running.get().ok_or_else(|| Status::unavailable("the node is starting"))
     }
 
     /// Checks that a request is addressed to this node, and that its sender's certificate is
     /// accepted. Returns the running node and the sender's id.
     fn admit<T>(&self, request: &Request<T>) -> Result<(&RunningNode<H>, NodeId), Status> {
-        let running = self.running()?;
+        let running = self.running_node()?;
         let (cluster, node) = running.handler.identity();
-        let from = headers::sender(request.metadata(), cluster, node)?;
-        let checked = self.shared.names.check(from, tls_handshake(request));
-        checked.map_err(Status::permission_denied)?;
+        let from = headers::check_headers(request.metadata(), cluster, node)?;
+        let name_check = self.shared.names.check(from, tls_handshake(request));
+        name_check.map_err(Status::permission_denied)?;
 
         end_probation(request);
         Ok((running, from))
     }
 
     /// Resolves when the server stops.
-    fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
+    fn wait_for_stop(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stopping = self.shared.stopping.subscribe();
         async move {
             // An error means that the server was dropped, which also counts as stopped.
@@ -201,19 +201,19 @@ fn decode_stream<M: Send + 'static, T: Send + 'static>(
     stream: Streaming<M>,
     convert: impl Fn(M) -> Result<T, Status> + Send + Sync + 'static,
 ) -> (BoxStream<'static, T>, Arc<Mutex<Option<Status>>>) {
-    let fault = Arc::new(Mutex::new(None));
+    let first_error = Arc::new(Mutex::new(None));
     let converted = stream.map(move |message| message.and_then(&convert));
-    let state = (converted, fault.clone());
-    let messages = stream::unfold(state, |(mut converted, fault)| async move {
+    let state = (converted, first_error.clone());
+    let messages = stream::unfold(state, |(mut converted, first_error)| async move {
         match converted.next().await? {
-            Ok(message) => Some((message, (converted, fault))),
+            Ok(message) => Some((message, (converted, first_error))),
             Err(status) => {
-                *fault.lock() = Some(status);
+                *first_error.lock() = Some(status);
                 None
             }
         }
     });
-    (messages.boxed(), fault)
+    (messages.boxed(), first_error)
 }
 
 #[tonic::async_trait]
@@ -244,7 +244,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         // If an error ended the request stream, send it after the last response.
         let end = stream::once(async move { fault.lock().take() })
             .filter_map(|status| async move { status.map(Err) });
-        Ok(Response::new(responses.chain(end).take_until(self.stopped()).boxed()))
+        Ok(Response::new(responses.chain(end).take_until(self.wait_for_stop()).boxed()))
     }
 
     async fn heartbeat(
@@ -309,7 +309,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
                 handler.persisted_vote().map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(pb::HeldVoteResponse { vote: vote.as_ref().map(vote_to_pb) })
         });
-        Ok(Response::new(responses.take_until(self.stopped()).boxed()))
+        Ok(Response::new(responses.take_until(self.wait_for_stop()).boxed()))
     }
 
     async fn snapshot(
@@ -317,7 +317,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         request: Request<Streaming<pb::SnapshotRequest>>,
     ) -> RpcResult<Self::SnapshotStream> {
         let (node, _) = self.admit(&request)?;
-        let slot = node.receiving.clone().try_lock_owned();
+        let slot = node.snapshot_lock.clone().try_lock_owned();
         let mut slot = slot.map_err(|_| Status::unavailable("another base file is arriving"))?;
 
         let handler = node.handler.clone();
@@ -326,7 +326,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         tokio::spawn(async move {
             receive(handler, raft, request.into_inner(), responses, &mut slot).await;
         });
-        Ok(Response::new(ReceiverStream::new(body).take_until(self.stopped()).boxed()))
+        Ok(Response::new(ReceiverStream::new(body).take_until(self.wait_for_stop()).boxed()))
     }
 }
 
@@ -344,7 +344,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         let commands = ForwardedStream::new(request.into_inner(), move |commands, replies| {
             handler.handle_forwarded(from, commands, replies);
         });
-        Ok(Response::new(commands.take_until(self.stopped()).boxed()))
+        Ok(Response::new(commands.take_until(self.wait_for_stop()).boxed()))
     }
 
     async fn read_index(
@@ -381,7 +381,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         let promises = node.handler.promises(from);
         let promises =
             promises.map(|id| Ok(pb::PromisesResponse { entry: Some(log_id_to_pb(&id)) }));
-        Ok(Response::new(promises.take_until(self.stopped()).boxed()))
+        Ok(Response::new(promises.take_until(self.wait_for_stop()).boxed()))
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> RpcResult<pb::ReadResponse> {
@@ -463,10 +463,10 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
             .map(|connection| Arc::clone(&connection.handshake));
 
         let caller = introduction_from_pb(request.into_inner().caller)?;
-        let checked = self.shared.names.check(caller.identity.node, handshake.as_deref());
-        checked.map_err(Status::permission_denied)?;
+        let name_check = self.shared.names.check(caller.identity.node, handshake.as_deref());
+        name_check.map_err(Status::permission_denied)?;
 
-        let running = self.running()?;
+        let running = self.running_node()?;
         let introduced = running.handler.handle_introduction(caller).await;
         Ok(Response::new(introduction_response_to_pb(&introduced)))
     }
@@ -476,7 +476,7 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
         end_probation(&request);
         let offer = offer_from_pb(request.into_inner())?;
 
-        let result = match self.shared.join_handler.clone().offer(offer).await {
+        let result = match self.shared.join_handler.clone().handle_offer(offer).await {
             Ok(()) => Case::Accepted(true),
             Err(undecided) if undecided.is_transient() => Case::Later(undecided.to_string()),
             Err(refused) => Case::Refused(refused.to_string()),

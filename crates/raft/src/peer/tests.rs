@@ -101,7 +101,7 @@ struct FakeNode {
     synced: watch::Sender<u64>,
 }
 
-fn incoming() -> PathBuf {
+fn incoming_snapshot_dir() -> PathBuf {
     PathBuf::from("/node/incoming")
 }
 
@@ -180,7 +180,7 @@ impl PeerHandler for FakeNode {
     }
 
     fn incoming_dir(&self) -> PathBuf {
-        incoming()
+        incoming_snapshot_dir()
     }
 
     fn disk(&self) -> Arc<dyn Disk> {
@@ -220,7 +220,7 @@ struct FakeRaft {
     /// Last index of each append request, in order.
     appended: watch::Sender<Vec<u64>>,
     /// Responses are withheld until this many requests have arrived.
-    hold_until: usize,
+    requests_before_response: usize,
     installed: Mutex<Vec<(SnapshotMeta, Vec<u8>)>>,
     disk: Option<MemDisk>,
 }
@@ -229,7 +229,7 @@ struct FakeRaft {
 impl RaftRpc for FakeRaft {
     fn append(&self, requests: AppendRequests) -> AppendResults {
         let appended = self.appended.clone();
-        let hold = self.hold_until;
+        let hold = self.requests_before_response;
 
         // Consume the requests in a separate task, as openraft does.
         let (sender, responses) = mpsc::unbounded_channel();
@@ -302,19 +302,19 @@ struct TestServer {
 impl TestServer {
     /// Starts a server with a running fake node. It withholds its append responses until
     /// `requests_before_response` requests have arrived.
-    async fn running(hold_until: usize) -> Self {
-        let fixture = Self::starting(hold_until).await;
+    async fn running(requests_before_response: usize) -> Self {
+        let fixture = Self::starting(requests_before_response).await;
         let running = RunningNode::with_raft(fixture.handler.clone(), fixture.raft.clone());
         fixture.server.run(running);
         fixture
     }
 
     /// Starts a server without attaching the node, as during a node's startup.
-    async fn starting(hold_until: usize) -> Self {
+    async fn starting(requests_before_response: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let disk = MemDisk::new();
-        disk.create_dir_all(&incoming()).unwrap();
+        disk.create_dir_all(&incoming_snapshot_dir()).unwrap();
 
         let dir =
             DataDir::open(Arc::new(MemDisk::new()), Path::new("/node"), ExpectedOwner::default());
@@ -338,7 +338,11 @@ impl TestServer {
         let fake =
             FakeNode { disk: node_disk, batches: sender, verify_result, log_space, vote, synced };
         let handler = Arc::new(fake);
-        let raft = Arc::new(FakeRaft { hold_until, disk: Some(disk), ..FakeRaft::default() });
+        let raft = Arc::new(FakeRaft {
+            requests_before_response,
+            disk: Some(disk),
+            ..FakeRaft::default()
+        });
         Self { address, server, handler, raft, batches, stop: Some(stop), task }
     }
 
@@ -385,13 +389,13 @@ fn entry(index: u64, bytes: usize) -> Entry {
 fn append(index: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         vote: leader_vote(),
-        prev_log_id: previous(index),
+        prev_log_id: previous_log_id(index),
         entries: vec![entry(index, bytes)],
         leader_commit: None,
     }
 }
 
-fn previous(index: u64) -> Option<LogId> {
+fn previous_log_id(index: u64) -> Option<LogId> {
     (index > 0).then(|| log_id(3, CLIENT, index - 1))
 }
 

@@ -71,7 +71,7 @@ impl Reads {
         let has_quorum = |responders: &BTreeSet<NodeId>| {
             leader_state.is_quorum(|node| responders.contains(node))
         };
-        let responders = self.replica.followers(
+        let responders = self.replica.query_followers(
             &leader_state,
             |node| leader_state.is_voter(node),
             deadline,
@@ -100,8 +100,9 @@ impl Reads {
         let (others, needed) = self.voters_to_query(leader_state, is_known);
         let (first, mut reserves) = others.split_at(needed);
         let start = Instant::now();
-        let slowest = first.last().map(|voter| voter.response_time);
-        let hedge_timer = sleep_until(start + slowest.unwrap_or_default() * 2 + HEDGE_DELAY_MARGIN);
+        let longest_response_time = first.last().map(|voter| voter.response_time);
+        let hedge_timer =
+            sleep_until(start + longest_response_time.unwrap_or_default() * 2 + HEDGE_DELAY_MARGIN);
         tokio::pin!(hedge_timer);
 
         let mut confirmed_by = Vec::new();
@@ -173,10 +174,10 @@ impl Reads {
     /// its persisted vote. The second value is `None` if the voter's release lacks vote queries.
     async fn query_vote(&self, vote: &Vote, voter: &Voter<'_>) -> (NodeId, Option<bool>) {
         loop {
-            let sent = Instant::now();
+            let sent_at = Instant::now();
             match self.replica.peers().confirms_vote(voter.node, voter.member, vote).await {
                 Ok(confirms) => {
-                    self.replica.response_times().record_response(voter.node, sent.elapsed());
+                    self.replica.response_times().record_response(voter.node, sent_at.elapsed());
                     return (voter.node, confirms);
                 }
                 Err(error) => {

@@ -45,7 +45,7 @@ pub struct LocalChecks {
     reads: Arc<Reads>,
     /// The newest read-index round whose index this node has applied: the host's uptime when the
     /// round was sent, and the cluster's time that it returned.
-    round: Mutex<Option<(Duration, UnixMs)>>,
+    latest_round: Mutex<Option<(Duration, UnixMs)>>,
     /// The highest position that a revocation has waited for.
     awaited_position: watch::Sender<Position>,
     /// The highest position that the local checks of all nodes are guaranteed to see.
@@ -89,7 +89,7 @@ impl LocalChecks {
         Arc::new(Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
-            round: Mutex::default(),
+            latest_round: Mutex::default(),
             awaited_position: watch::Sender::default(),
             visible_position: watch::Sender::default(),
             answered_locally: AtomicU64::default(),
@@ -107,11 +107,11 @@ impl LocalChecks {
     /// contacting a quorum. `kind` is the kind of the checked record, or `None` for an access token
     /// or a session.
     #[must_use]
-    pub fn point(&self, kind: Option<&RecordKind>) -> Option<ReadPoint> {
+    pub fn local_read_point(&self, kind: Option<&RecordKind>) -> Option<ReadPoint> {
         // Read the round first, so that the setting and the membership below are at least as new as
         // the round.
-        let (sent, stamp) = (*self.round.lock())?;
-        let age = self.replica.uptime().saturating_sub(sent);
+        let (sent_at, stamp) = (*self.latest_round.lock())?;
+        let age = self.replica.uptime().saturating_sub(sent_at);
 
         let may_serve = age < LOCAL_CHECK_WINDOW
             && self.setting(|setting| setting.covers(kind))
@@ -123,12 +123,12 @@ impl LocalChecks {
                 .get_node(&self.replica.id())
                 .is_some()
             && self.replica.not_serving_reason().is_none();
-        may_serve.then(|| self.reads.point(stamp, Some(age)))
+        may_serve.then(|| self.reads.current_read_point(stamp, Some(age)))
     }
 
     /// Counts a check that was eligible to be served locally. `is_local` is whether it actually
     /// was.
-    pub fn count(&self, is_local: bool) {
+    pub fn record_check(&self, is_local: bool) {
         let count = if is_local { &self.answered_locally } else { &self.answered_by_round };
         count.fetch_add(1, Ordering::Relaxed);
     }
@@ -165,10 +165,10 @@ impl LocalChecks {
     /// Runs one read-index round. On success, this renews the window for local checks.
     async fn refresh(&self) {
         // Unlike `Instant`, the uptime includes a suspension of the machine.
-        let sent = self.replica.uptime();
+        let sent_at = self.replica.uptime();
         if let Ok(round) = self.reads.confirmed_round(Instant::now() + LOCAL_CHECK_WINDOW).await {
-            let mut newest = self.round.lock();
-            *newest = (*newest).max(Some((sent, round.index.stamp)));
+            let mut newest = self.latest_round.lock();
+            *newest = (*newest).max(Some((sent_at, round.index.stamp)));
         }
     }
 }

@@ -78,7 +78,7 @@ impl Reads {
     /// Returns this leader's read index, or `None` while it doesn't know the cluster time. Without
     /// that time, tokens that expired while there was no leader would look active.
     fn leader_read_index(&self, leader_state: &LeaderState) -> Option<ConfirmedIndex> {
-        let stamp = self.replica.stamp(Instant::now())?;
+        let stamp = self.replica.leader_timestamp(Instant::now())?;
         Some(ConfirmedIndex { index: leader_state.index, term: leader_state.term(), stamp })
     }
 
@@ -98,7 +98,7 @@ impl Reads {
 
         let index = self.leader_read_index(&leader_state)?;
         self.record_confirmation(sent);
-        Some(ConfirmedRound { index, sent, is_proof: true })
+        Some(ConfirmedRound { index, sent, leader_reached_quorum: true })
     }
 
     /// Queues a read for the next read-index round, and waits for that round's result.
@@ -126,13 +126,13 @@ impl Reads {
     pub(crate) async fn run_rounds(&self) {
         // Poll the rounds in this task: separate tasks might each have to wake another thread.
         let mut rounds = FuturesUnordered::new();
-        let mut last = Instant::now();
+        let mut last_sent_at = Instant::now();
         loop {
             let capacity = self
                 .replica
                 .distances()
                 .window(CONCURRENT_ROUNDS_MIN)
-                .wait_for_capacity(rounds.len(), last);
+                .wait_for_capacity(rounds.len(), last_sent_at);
             tokio::select! {
                 () = async { capacity.await; self.read_queued.notified().await } => {
                     let readers = std::mem::take(&mut *self.pending.lock());
@@ -140,7 +140,7 @@ impl Reads {
                         [VoteCounter::Reader, VoteCounter::Leader].into_iter().zip(readers);
                     for (counter, readers) in groups.filter(|(_, readers)| !readers.is_empty()) {
                         rounds.push(self.run_round(counter, readers));
-                        last = Instant::now();
+                        last_sent_at = Instant::now();
                     }
                 }
                 Some(()) = rounds.next() => {}
@@ -171,16 +171,16 @@ impl Reads {
             };
 
             if let Ok(Some(index)) = result {
-                let is_proof = current.is_leader() || counter == VoteCounter::Leader;
+                let leader_reached_quorum = current.is_leader() || counter == VoteCounter::Leader;
                 self.rounds.fetch_add(1, Ordering::Relaxed);
-                self.replica.stages().read.add(start.elapsed());
-                if is_proof {
+                self.replica.stage_latencies().read.add(start.elapsed());
+                if leader_reached_quorum {
                     self.record_confirmation(sent);
                 }
 
                 for reader in readers {
                     // The reader's deadline may have passed meanwhile.
-                    let _ = reader.send(ConfirmedRound { index, sent, is_proof });
+                    let _ = reader.send(ConfirmedRound { index, sent, leader_reached_quorum });
                 }
                 return;
             }
@@ -212,15 +212,18 @@ impl Reads {
             Role::Leader => {
                 // Don't query the voters while the cluster's time is unknown, since the attempt
                 // would fail anyway.
-                self.replica.stamp(Instant::now())?;
+                self.replica.leader_timestamp(Instant::now())?;
                 self.leader_read_index(&self.confirm_leader(deadline).await?)
             }
             Role::Follower { leader, member } => {
                 // Each attempt must read this node's vote again.
-                let following = self.replica.followed_leader_state(*leader);
-                let can_count =
-                    self.count_failed_at.lock().is_none_or(|at| at.elapsed() > VOTE_COUNT_BACKOFF);
-                let counted = following.filter(|_| counter == VoteCounter::Reader && can_count);
+                let followed_leader = self.replica.followed_leader_state(*leader);
+                let can_count = self
+                    .vote_count_failed_at
+                    .lock()
+                    .is_none_or(|at| at.elapsed() > VOTE_COUNT_BACKOFF);
+                let counted =
+                    followed_leader.filter(|_| counter == VoteCounter::Reader && can_count);
                 // Boxed, because a leader's round would otherwise copy this large future, too.
                 Box::pin(self.request_read_index(*leader, member, counted, deadline)).await
             }
@@ -252,7 +255,7 @@ impl Reads {
             let confirmed =
                 tokio::time::timeout_at(deadline, self.confirm_by_votes(leader_state)).await;
             if confirmed != Ok(Some(true)) {
-                *self.count_failed_at.lock() = Some(Instant::now());
+                *self.vote_count_failed_at.lock() = Some(Instant::now());
                 return Err(());
             }
             Ok(())
@@ -268,7 +271,7 @@ impl Reads {
     }
 
     /// Returns the number of successful read-index rounds since this node started.
-    pub(crate) fn rounds(&self) -> u64 {
+    pub(crate) fn round_count(&self) -> u64 {
         self.rounds.load(Ordering::Relaxed)
     }
 }

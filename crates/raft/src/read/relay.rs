@@ -23,7 +23,7 @@ pub(crate) async fn query_leader(
     deadline: Instant,
 ) -> Option<Bytes> {
     let Role::Follower { leader, member } = replica.leadership().role else { return None };
-    let response = replica.peers().read(leader, &member, read, deadline).await;
+    let response = replica.peers().relay_read(leader, &member, read, deadline).await;
     let response = response.inspect_err(|error| tracing::debug!(%error, "a relayed read failed"));
     response.ok().filter(|result| !result.is_empty())
 }
@@ -36,7 +36,7 @@ pub(crate) async fn run_at_leader(
     deadline: Instant,
 ) -> Result<Option<Bytes>, ProposeError> {
     let Role::Follower { leader, member } = replica.leadership().role else { return Ok(None) };
-    match replica.peers().read(leader, &member, call, deadline).await {
+    match replica.peers().relay_read(leader, &member, call, deadline).await {
         Ok(response) => Ok(Some(response).filter(|response| !response.is_empty())),
         Err(CallError::Closed { .. } | CallError::Refused { .. }) => Ok(None),
         Err(_) => Err(ProposeError::Unknown { why: "the leader did not answer" }),
@@ -53,7 +53,7 @@ pub(crate) async fn query_peers(
     let others = membership.membership().nodes().filter(|(node, _)| **node != replica.id());
     join_all(others.map(async |(node, member)| {
         let response =
-            timeout_at(deadline, replica.peers().read(*node, member, read.clone(), deadline));
+            timeout_at(deadline, replica.peers().relay_read(*node, member, read.clone(), deadline));
         let response = response.await.ok().and_then(Result::ok);
         (*node, response.filter(|result| !result.is_empty()))
     }))

@@ -42,7 +42,7 @@ impl Reads {
         }
 
         while Instant::now() < deadline {
-            match self.replica.peers().applied(node, member, position, deadline).await {
+            match self.replica.peers().wait_until_applied(node, member, position, deadline).await {
                 Ok(applied) => return applied,
                 Err(error) => {
                     tracing::debug!(node, %error, "a member did not report what it has applied");

@@ -22,7 +22,7 @@ pub(crate) struct Candidates {
     /// Each voter's report on its suitability as leader, or `None` if it runs an older release.
     reports: BTreeMap<NodeId, Option<Candidacy>>,
     /// The total number of voters, including unreachable voters.
-    voters: usize,
+    voter_count: usize,
 }
 
 impl Candidates {
@@ -70,8 +70,8 @@ impl Candidates {
 
         // A call takes the round trip to the leader, or the leader's round trip to a majority if
         // that is longer.
-        let majority = *trips.get(self.voters / 2)?;
-        let sum: Duration = trips.iter().map(|trip| majority.max(*trip)).sum();
+        let majority_round_trip = *trips.get(self.voter_count / 2)?;
+        let sum: Duration = trips.iter().map(|trip| majority_round_trip.max(*trip)).sum();
         Some(sum / trips.len() as u32)
     }
 
@@ -102,7 +102,7 @@ impl Replica {
         };
 
         reports.retain(|node, _| leadership.is_voter(*node));
-        Candidates { reports, voters: leadership.voters().len() }
+        Candidates { reports, voter_count: leadership.voters().len() }
     }
 }
 
@@ -125,44 +125,53 @@ mod tests {
         };
 
         let reports = (1..).zip(regions.iter().zip(priorities).map(report)).collect();
-        Candidates { reports, voters: regions.len() }
+        Candidates { reports, voter_count: regions.len() }
     }
 
     const GLOBAL_ROUND_TRIPS: [u32; 3] = [65_000, 80_000, 140_000];
 
-    fn better(candidates: &Candidates, leader: NodeId) -> Vec<NodeId> {
+    fn better_leaders(candidates: &Candidates, leader: NodeId) -> Vec<NodeId> {
         candidates.better_than(leader).collect()
     }
 
     #[test]
-    fn central_voter_is_preferred_except_over_its_own_region() {
+    fn central_voter_is_preferred_only_over_leaders_in_other_regions() {
         let three = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
-        assert_eq!([1, 2, 3].map(|leader| better(&three, leader)), [vec![], vec![1], vec![1, 2]]);
+        assert_eq!(
+            [1, 2, 3].map(|leader| better_leaders(&three, leader)),
+            [vec![], vec![1], vec![1, 2]]
+        );
 
         let five = candidates(&[0, 0, 1, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 5]);
-        assert_eq!([1, 2, 3].map(|leader| better(&five, leader)), [vec![], vec![], vec![1, 2]]);
+        assert_eq!(
+            [1, 2, 3].map(|leader| better_leaders(&five, leader)),
+            [vec![], vec![], vec![1, 2]]
+        );
     }
 
     #[test]
-    fn in_one_data_centre_only_priorities_count() {
+    fn priority_outranks_latency_and_small_latency_differences_are_ignored() {
         let equal = candidates(&[0, 1, 2], [200, 900, 3_000], &[1; 3]);
-        assert!(better(&equal, 3).is_empty() && equal.rank(1) == equal.rank(3));
+        assert!(better_leaders(&equal, 3).is_empty() && equal.rank(1) == equal.rank(3));
 
         let chosen = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[0, 1, 2]);
-        assert_eq!([1, 2, 3].map(|leader| better(&chosen, leader)), [vec![2, 3], vec![3], vec![]]);
+        assert_eq!(
+            [1, 2, 3].map(|leader| better_leaders(&chosen, leader)),
+            [vec![2, 3], vec![3], vec![]]
+        );
     }
 
     #[test]
     fn remaining_two_voters_rank_equally_when_centre_is_down() {
         let two = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]).without(1);
-        assert!(better(&two, 3).is_empty() && two.rank(2) == two.rank(3));
+        assert!(better_leaders(&two, 3).is_empty() && two.rank(2) == two.rank(3));
     }
 
     #[test]
-    fn unready_or_older_voter_is_never_preferred() {
+    fn voter_that_is_not_ready_or_runs_older_release_is_never_preferred() {
         let mut all = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
         all.reports.insert(1, None);
         all.reports.get_mut(&2).unwrap().as_mut().unwrap().ready = false;
-        assert!(better(&all, 3).is_empty());
+        assert!(better_leaders(&all, 3).is_empty());
     }
 }

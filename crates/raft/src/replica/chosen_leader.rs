@@ -26,7 +26,7 @@ impl ChosenLeader {
     }
 
     /// Returns the current term if an operator has chosen its leader.
-    pub(crate) fn term(&self, local_id: NodeId, leadership: &Leadership) -> Option<u64> {
+    pub(crate) fn chosen_term(&self, local_id: NodeId, leadership: &Leadership) -> Option<u64> {
         let (leader, term, chosen_at) = (*self.0.lock())?;
         let is_current =
             leadership.role.leader(local_id) == Some(leader) && leadership.term == term;
@@ -55,14 +55,14 @@ mod tests {
 
         // A report about an earlier term is ignored.
         chosen.record_report(2, &leads(5), 4);
-        assert_eq!(chosen.term(2, &leads(5)), None);
+        assert_eq!(chosen.chosen_term(2, &leads(5)), None);
 
         chosen.record_report(2, &leads(5), 5);
-        assert_eq!([5, 6].map(|term| chosen.term(2, &leads(term))), [Some(5), None]);
+        assert_eq!([5, 6].map(|term| chosen.chosen_term(2, &leads(term))), [Some(5), None]);
 
         // Repeating the report doesn't renew an expired choice.
         tokio::time::sleep(LEADER_CHOICE_TTL).await;
         chosen.record_report(2, &leads(5), 5);
-        assert_eq!(chosen.term(2, &leads(5)), None);
+        assert_eq!(chosen.chosen_term(2, &leads(5)), None);
     }
 }

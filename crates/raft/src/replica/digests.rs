@@ -35,8 +35,11 @@ impl ReportedDigests {
     }
 
     /// Returns the digests on which a majority of each voter set in `configs` agrees, oldest first.
-    pub(crate) fn agreed(&self, configs: &[BTreeSet<NodeId>]) -> Vec<(Position, StateDigest)> {
-        let agreed = |reported: &BTreeMap<NodeId, StateDigest>| {
+    pub(crate) fn agreed_digests(
+        &self,
+        configs: &[BTreeSet<NodeId>],
+    ) -> Vec<(Position, StateDigest)> {
+        let majority_digest = |reported: &BTreeMap<NodeId, StateDigest>| {
             reported.values().copied().find(|digest| {
                 let matches = |node: &NodeId| reported.get(node) == Some(digest);
                 !configs.is_empty() && configs.iter().all(|config| is_majority(config, matches))
@@ -45,15 +48,15 @@ impl ReportedDigests {
 
         self.by_position
             .iter()
-            .filter_map(|(position, reported)| Some((*position, agreed(reported)?)))
+            .filter_map(|(position, reported)| Some((*position, majority_digest(reported)?)))
             .collect()
     }
 
     /// Returns the newest position for which all voters have reported a digest, but no digest has a
     /// majority.
-    pub(crate) fn dispute(&self, configs: &[BTreeSet<NodeId>]) -> Option<Position> {
+    pub(crate) fn disputed_position(&self, configs: &[BTreeSet<NodeId>]) -> Option<Position> {
         let agreed: BTreeSet<Position> =
-            self.agreed(configs).into_iter().map(|(position, _)| position).collect();
+            self.agreed_digests(configs).into_iter().map(|(position, _)| position).collect();
         self.by_position
             .iter()
             .filter(|(position, reported)| {
@@ -75,7 +78,7 @@ impl Replica {
     ) -> (Vec<(Position, StateDigest)>, Option<Position>) {
         let mut digests = self.digests.lock();
         digests.record(report.node, &report.digests);
-        (digests.agreed(configs), digests.dispute(configs))
+        (digests.agreed_digests(configs), digests.disputed_position(configs))
     }
 
     /// Forgets the digests that members reported in an earlier term.
@@ -86,10 +89,11 @@ impl Replica {
 
 /// Returns the first position at which this node's digest differs from the majority's digest.
 pub(crate) fn first_mismatch(
-    ours: impl IntoIterator<Item = (Position, StateDigest)>,
+    local_digests: impl IntoIterator<Item = (Position, StateDigest)>,
     agreed: &[(Position, StateDigest)],
 ) -> Option<Position> {
-    ours.into_iter()
+    local_digests
+        .into_iter()
         .find(|(position, digest)| {
             agreed.iter().any(|(other, theirs)| other == position && theirs != digest)
         })
@@ -112,15 +116,15 @@ mod tests {
     fn only_minority_digest_is_reported_as_mismatch() {
         let mut digests = ReportedDigests::default();
         digests.record(1, &[(Position(10), A)]);
-        assert!(digests.agreed(&three_voters()).is_empty(), "one voter is not a majority");
+        assert!(digests.agreed_digests(&three_voters()).is_empty(), "one voter is not a majority");
 
         digests.record(2, &[(Position(10), A)]);
         digests.record(3, &[(Position(10), B)]);
-        let agreed = digests.agreed(&three_voters());
+        let agreed = digests.agreed_digests(&three_voters());
         assert_eq!(agreed, [(Position(10), A)]);
         assert_eq!(first_mismatch([(Position(10), B)], &agreed), Some(Position(10)));
         assert_eq!(first_mismatch([(Position(10), A), (Position(11), B)], &agreed), None);
-        assert_eq!(digests.dispute(&three_voters()), None);
+        assert_eq!(digests.disputed_position(&three_voters()), None);
     }
 
     #[test]
@@ -128,9 +132,13 @@ mod tests {
         let mut digests = ReportedDigests::default();
         digests.record(1, &[(Position(10), A)]);
         digests.record(2, &[(Position(10), B)]);
-        assert_eq!(digests.dispute(&three_voters()), None, "node 3 may still form a majority");
+        assert_eq!(
+            digests.disputed_position(&three_voters()),
+            None,
+            "node 3 may still form a majority"
+        );
         digests.record(3, &[(Position(10), C)]);
-        assert_eq!(digests.dispute(&three_voters()), Some(Position(10)));
+        assert_eq!(digests.disputed_position(&three_voters()), Some(Position(10)));
     }
 
     #[test]
@@ -138,6 +146,6 @@ mod tests {
         let mut digests = ReportedDigests::default();
         digests.record(1, &[(Position(10), A)]);
         digests.record(9, &[(Position(10), A)]);
-        assert!(digests.agreed(&three_voters()).is_empty());
+        assert!(digests.agreed_digests(&three_voters()).is_empty());
     }
 }

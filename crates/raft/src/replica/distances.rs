@@ -70,12 +70,12 @@ impl Window {
 
     /// Waits until another request may be sent. Never returns if the window is full, so the caller
     /// must call it again when a request completes.
-    pub(crate) async fn wait_for_capacity(self, in_flight: usize, last: Instant) {
+    pub(crate) async fn wait_for_capacity(self, in_flight: usize, last_sent_at: Instant) {
         if in_flight >= self.capacity {
             std::future::pending::<()>().await;
         }
 
-        let next = last + self.interval;
+        let next = last_sent_at + self.interval;
         if in_flight >= self.unpaced && next > Instant::now() {
             sleep_until(next).await;
         }
@@ -85,16 +85,16 @@ impl Window {
 impl Distances {
     /// The round trip to a member, if it is known.
     pub(crate) fn round_trip_to(&self, node: NodeId) -> Option<Duration> {
-        shortest(self.samples.lock().get(&node)?)
+        shortest_sample(self.samples.lock().get(&node)?)
     }
 
     /// All known round trips.
-    pub(crate) fn all(&self) -> Vec<RoundTrip> {
+    pub(crate) fn round_trips(&self) -> Vec<RoundTrip> {
         let samples = self.samples.lock();
-        let known = |(node, samples): (&NodeId, _)| {
-            Some(RoundTrip { node_id: *node, micros: micros(shortest(samples)?) })
+        let to_round_trip = |(node, samples): (&NodeId, _)| {
+            Some(RoundTrip { node_id: *node, micros: micros(shortest_sample(samples)?) })
         };
-        samples.iter().filter_map(known).collect()
+        samples.iter().filter_map(to_round_trip).collect()
     }
 
     /// Returns the network latency of a call at this node: the round trip to the leader, or to the
@@ -114,7 +114,7 @@ impl Distances {
         let samples = all.entry(node).or_default();
         samples.truncate(SAMPLES_MAX - 1);
         samples.push_front(elapsed);
-        shortest(samples)
+        shortest_sample(samples)
     }
 
     /// Recomputes [`Self::call_latency`] from the reachable members.
@@ -136,16 +136,16 @@ impl Distances {
             let is_near = |node: &NodeId| trips.get(node).is_some_and(|trip| trip <= limit);
             leadership.configs.iter().all(|voters| is_majority(voters, is_near))
         };
-        let majority = trips.values().copied().filter(reaches_majority).min();
+        let majority_round_trip = trips.values().copied().filter(reaches_majority).min();
         let leader = leadership.role.leader(local_id).and_then(|leader| self.round_trip_to(leader));
 
-        if let Some(longer) = majority.max(leader) {
+        if let Some(longer) = majority_round_trip.max(leader) {
             self.call_latency_micros.store(micros(longer), Ordering::Relaxed);
         }
     }
 }
 
-fn shortest(samples: &VecDeque<Duration>) -> Option<Duration> {
+fn shortest_sample(samples: &VecDeque<Duration>) -> Option<Duration> {
     samples.iter().copied().min().filter(|_| samples.len() >= SAMPLES_MIN)
 }
 
@@ -160,8 +160,10 @@ impl Replica {
             let deadline = Instant::now() + MEASUREMENT_INTERVAL;
             let members = self.leadership().members;
             let others = members.iter().filter(|(node, _)| *node != self.id());
-            let results =
-                join_all(others.map(|(node, member)| self.measure(*node, member, deadline))).await;
+            let results = join_all(
+                others.map(|(node, member)| self.sample_round_trip(*node, member, deadline)),
+            )
+            .await;
 
             let reachable = results.into_iter().flatten().collect();
             self.distances.update_call_latency(self.id(), &self.leadership(), reachable);
@@ -170,10 +172,15 @@ impl Replica {
     }
 
     /// Measures the round trip to a member. Returns its id if it responds.
-    async fn measure(&self, node: NodeId, member: &Member, deadline: Instant) -> Option<NodeId> {
+    async fn sample_round_trip(
+        &self,
+        node: NodeId,
+        member: &Member,
+        deadline: Instant,
+    ) -> Option<NodeId> {
         // Repeat until there are enough samples for this member.
         loop {
-            let elapsed = self.peers.round_trip(node, member, deadline).await?;
+            let elapsed = self.peers.measure_round_trip(node, member, deadline).await?;
             if let Some(shortest) = self.distances.record(node, elapsed) {
                 self.response_times.record_round_trip(node, elapsed, shortest);
                 return Some(node);
@@ -194,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn window_grows_with_round_trip_only_beyond_one_data_centre() {
+    fn window_grows_with_round_trip_time_for_remote_members_only() {
         let window = |trip| (Window::new(ms(trip), 2).capacity, Window::new(ms(trip), 2).interval);
         assert_eq!(
             [0, 5, 80, 640].map(window),

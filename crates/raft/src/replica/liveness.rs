@@ -117,8 +117,8 @@ impl Liveness {
         // Adopt the leader's view of when each member was last seen.
         let Some(cluster) = cluster else { return };
         for member in &cluster.members {
-            let silent = Duration::from_millis(member.silent_ms.unwrap_or_default());
-            let seen_at = now.checked_sub(silent);
+            let silent_for = Duration::from_millis(member.silent_ms.unwrap_or_default());
+            let seen_at = now.checked_sub(silent_for);
             inner.last_seen.insert(member.node_id, seen_at.unwrap_or(self.started_at));
         }
         inner.leader_report = Some((now, cluster));
@@ -177,11 +177,11 @@ impl Liveness {
         let is_recent = |at: Instant| now.saturating_duration_since(at) < LIVENESS_TIMEOUT;
         // A leader of an older release responds, but sends no information about the other members.
         // Their silence then doesn't mean that they are unreachable.
-        let leader_is_old = inner.leader_responded_at.is_some_and(is_recent)
+        let leader_runs_older_release = inner.leader_responded_at.is_some_and(is_recent)
             && !inner.leader_report.as_ref().is_some_and(|(at, _)| is_recent(*at));
 
         match silent.filter(|silent| *silent >= LIVENESS_TIMEOUT) {
-            Some(_) if leader_is_old => (None, None),
+            Some(_) if leader_runs_older_release => (None, None),
             Some(silent) => (Some(false), Some(silent)),
             None => (last_seen.map(|_| true), None),
         }

@@ -50,21 +50,21 @@ pub(crate) struct Promises {
     newest: Mutex<Option<LogId>>,
     /// Each subscribed follower's stream holds a clone, so the reference count shows whether there
     /// are subscribers.
-    listeners: Arc<()>,
+    subscriptions: Arc<()>,
 }
 
 impl Promises {
     /// Returns the index of the newest entry that the leader elected by `vote` has allowed a
     /// follower to commit early.
-    pub(super) fn index(&self, vote: &Vote) -> Option<u64> {
+    pub(super) fn newest_index(&self, vote: &Vote) -> Option<u64> {
         let newest = self.newest.lock().filter(|_| !Fault::IgnoredPromise.is_planted());
         newest.filter(|id| is_proposed_by(id, vote)).map(|id| id.index())
     }
 
     /// Returns whether any follower is subscribed, and so may apply entries before this leader
     /// does.
-    pub(crate) fn have_listeners(&self) -> bool {
-        Arc::strong_count(&self.listeners) > 1
+    pub(crate) fn has_subscribers(&self) -> bool {
+        Arc::strong_count(&self.subscriptions) > 1
     }
 
     fn record(&self, promised: LogId) {
@@ -79,7 +79,7 @@ fn is_proposed_by(entry: &LogId, leader: &Vote) -> bool {
 
 /// Returns the newest uncommitted entry that would be committed once `node` has fsynced it. Returns
 /// `None` if there is none, or if the leader must not let `node` commit early.
-fn newest_promisable(metrics: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<LogId> {
+fn newest_entry_to_promise(metrics: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<LogId> {
     // Promise nothing during a membership change, and nothing to a learner.
     let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else {
         return None;
@@ -109,17 +109,19 @@ impl Replica {
     /// Streams the ids of entries that are committed as soon as `node` has fsynced them. The stream
     /// ends when this node loses its leadership.
     pub(crate) fn promises_to(self: &Arc<Self>, node: NodeId) -> BoxStream<'static, LogId> {
-        let listening = Arc::clone(&self.promises.listeners);
-        let initial = (Arc::clone(self), self.raft.metrics(), None, listening);
-        let promises =
-            stream::unfold(initial, move |(replica, mut metrics, last, listening)| async move {
+        let subscription = Arc::clone(&self.promises.subscriptions);
+        let initial = (Arc::clone(self), self.raft.metrics(), None, subscription);
+        let promises = stream::unfold(
+            initial,
+            move |(replica, mut metrics, last_promised, subscription)| async move {
                 loop {
                     let next = {
                         let current = metrics.borrow_watched();
                         if current.state != ServerState::Leader {
                             return None;
                         }
-                        newest_promisable(&current, node).filter(|next| Some(*next) > last)
+                        newest_entry_to_promise(&current, node)
+                            .filter(|next| Some(*next) > last_promised)
                     };
 
                     // Promise nothing to a voter that is unresponsive or out of disk space: reads
@@ -128,11 +130,12 @@ impl Replica {
                         next.filter(|_| replica.liveness.disk_full(node) == Some(false))
                     {
                         replica.promises.record(next);
-                        return Some((next, (replica, metrics, Some(next), listening)));
+                        return Some((next, (replica, metrics, Some(next), subscription)));
                     }
                     metrics.changed().await.ok()?;
                 }
-            });
+            },
+        );
         promises.boxed()
     }
 
@@ -142,7 +145,7 @@ impl Replica {
         let mut leadership = self.watch_leadership();
         loop {
             let current = leadership.borrow_and_update().clone();
-            let listening = async {
+            let subscription = async {
                 match &current.role {
                     Role::Follower { leader, member } => {
                         self.subscribe_to_promises(*leader, member).await
@@ -151,11 +154,11 @@ impl Replica {
                 }
             };
 
-            let replaced = leadership.wait_for(|new| new.has_leader_changed(&current));
+            let leader_change = leadership.wait_for(|new| new.has_leader_changed(&current));
             tokio::select! {
                 biased;
-                changed = replaced => if changed.is_err() { return },
-                () = listening => {}
+                changed = leader_change => if changed.is_err() { return },
+                () = subscription => {}
             }
         }
     }
@@ -237,36 +240,42 @@ mod tests {
         metrics
     }
 
-    fn promised(synced: &[u64], node: NodeId) -> Option<u64> {
+    fn promised_index(synced: &[u64], node: NodeId) -> Option<u64> {
         let voters = (1..=synced.len() as NodeId).collect();
-        newest_promisable(&leader_metrics(synced, vec![voters], 0), node).map(|id| id.index())
+        newest_entry_to_promise(&leader_metrics(synced, vec![voters], 0), node).map(|id| id.index())
     }
 
     #[test]
-    fn voter_is_promised_newest_entry_for_which_it_completes_a_quorum() {
-        assert_eq!(promised(&[20, 12, 11], 3), Some(20));
-        assert_eq!(promised(&[20, 18, 12, 11, 10], 5), Some(18));
-        assert_eq!(promised(&[20, 18, 12, 11, 10], 2), Some(12));
+    fn voter_may_commit_early_the_newest_entry_for_which_it_completes_a_quorum() {
+        assert_eq!(promised_index(&[20, 12, 11], 3), Some(20));
+        assert_eq!(promised_index(&[20, 18, 12, 11, 10], 5), Some(18));
+        assert_eq!(promised_index(&[20, 18, 12, 11, 10], 2), Some(12));
     }
 
     #[test]
-    fn no_promise_for_earlier_terms_learners_or_lagging_voters() {
-        assert_eq!(promised(&[9, 5, 5], 2), None);
-        assert_eq!(promised(&[11 + PROMISE_LAG_MAX, 10, 10], 2), None);
+    fn no_early_commit_for_earlier_terms_learners_or_lagging_voters() {
+        assert_eq!(promised_index(&[9, 5, 5], 2), None);
+        assert_eq!(promised_index(&[11 + PROMISE_LAG_MAX, 10, 10], 2), None);
         assert_eq!(
-            newest_promisable(&leader_metrics(&[20, 12, 12, 12], vec![[1, 2, 3].into()], 0), 4),
+            newest_entry_to_promise(
+                &leader_metrics(&[20, 12, 12, 12], vec![[1, 2, 3].into()], 0),
+                4
+            ),
             None
         );
     }
 
     #[test]
-    fn nothing_is_promised_while_the_members_change() {
+    fn no_early_commit_during_membership_change() {
         let old = BTreeSet::from([1, 2, 3]);
         let new = BTreeSet::from([1, 2]);
         assert_eq!(
-            newest_promisable(&leader_metrics(&[20, 12, 12], vec![old.clone()], 15), 2),
+            newest_entry_to_promise(&leader_metrics(&[20, 12, 12], vec![old.clone()], 15), 2),
             None
         );
-        assert_eq!(newest_promisable(&leader_metrics(&[20, 12, 12], vec![old, new], 0), 2), None);
+        assert_eq!(
+            newest_entry_to_promise(&leader_metrics(&[20, 12, 12], vec![old, new], 0), 2),
+            None
+        );
     }
 }

@@ -94,8 +94,8 @@ impl LeaderState {
 
     /// Returns whether the nodes selected by `is_included` are a majority of the voters. During
     /// joint consensus, they must be a majority of both voter sets.
-    pub(crate) fn is_quorum(&self, counts: impl Fn(&NodeId) -> bool) -> bool {
-        self.voters().iter().all(|voters| is_majority(voters, &counts))
+    pub(crate) fn is_quorum(&self, is_included: impl Fn(&NodeId) -> bool) -> bool {
+        self.voters().iter().all(|voters| is_majority(voters, &is_included))
     }
 }
 
@@ -133,7 +133,7 @@ impl Replica {
         // A follower may have committed a promised entry ahead of this leader and replied to its
         // caller, so the read index must cover that entry.
         leader_state.index =
-            leader_state.index.max(self.promises.index(&leader_state.vote).unwrap_or(0));
+            leader_state.index.max(self.promises.newest_index(&leader_state.vote).unwrap_or(0));
         Some(leader_state)
     }
 
@@ -168,13 +168,13 @@ impl Replica {
     pub(crate) async fn responsive_members(
         &self,
         timeout: Duration,
-        enough: impl Fn(&BTreeSet<NodeId>) -> bool,
+        is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> BTreeSet<NodeId> {
         let deadline = Instant::now() + timeout;
         while let Some(leader_state) = self.leader_state().await {
             // A leader without a lease must send no queries, so wait until it regains the lease.
             if self.has_lease(&leader_state) {
-                return self.followers(&leader_state, |_| true, deadline, enough).await;
+                return self.query_followers(&leader_state, |_| true, deadline, is_enough).await;
             }
             if Instant::now() >= deadline {
                 break;
@@ -186,12 +186,12 @@ impl Replica {
 
     /// Queries the members selected by `should_query`, and returns those that accept this node as
     /// leader, including this node. Stops once `is_enough` accepts the set, or at the deadline.
-    pub(crate) async fn followers(
+    pub(crate) async fn query_followers(
         &self,
         leader_state: &LeaderState,
         should_query: impl Fn(NodeId) -> bool,
         deadline: Instant,
-        enough: impl Fn(&BTreeSet<NodeId>) -> bool,
+        is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> BTreeSet<NodeId> {
         let mut followers = BTreeSet::from([self.id()]);
         let (sender, mut responses) = mpsc::unbounded_channel();
@@ -201,7 +201,7 @@ impl Replica {
                 let query = LeadershipQuery {
                     peers: Arc::clone(&self.peers),
                     permits: self.leader_queries.permits_for(*node),
-                    to: (*node, member.clone()),
+                    target: (*node, member.clone()),
                     vote: leader_state.vote,
                     deadline,
                 };
@@ -211,7 +211,7 @@ impl Replica {
 
         // Drop this sender, so that the channel closes once all queries have finished.
         drop(sender);
-        while !enough(&followers) {
+        while !is_enough(&followers) {
             let Ok(Some(node)) = timeout_at(deadline, responses.recv()).await else { break };
             followers.insert(node);
         }
@@ -245,11 +245,12 @@ impl Replica {
         }
 
         // Report whether the current voters already lack a majority, or only the new voters would.
-        let silent = |voters: &BTreeSet<NodeId>| voters.difference(&responders).copied().collect();
+        let unresponsive =
+            |voters: &BTreeSet<NodeId>| voters.difference(&responders).copied().collect();
         match leadership.configs.iter().find(|voters| !has_majority(voters, &responders)) {
-            Some(voters) => Err(MembersError::NoMajority { silent: silent(voters) }),
+            Some(voters) => Err(MembersError::NoMajority { silent: unresponsive(voters) }),
             None => Err(MembersError::WouldStop {
-                silent: silent(new_voters),
+                silent: unresponsive(new_voters),
                 voters: new_voters.len(),
             }),
         }
@@ -260,7 +261,7 @@ impl Replica {
 struct LeadershipQuery {
     peers: Arc<Peers>,
     permits: Arc<Semaphore>,
-    to: (NodeId, Member),
+    target: (NodeId, Member),
     vote: Vote,
     deadline: Instant,
 }
@@ -270,14 +271,14 @@ impl LeadershipQuery {
     /// request in flight: each cancellation resets a stream, and too many resets close the
     /// connection.
     async fn run(self, sender: mpsc::UnboundedSender<NodeId>) {
-        let (node, member) = &self.to;
+        let (node, member) = &self.target;
         loop {
             let permit = tokio::select! {
                 biased;
                 () = sender.closed() => return,
                 permit = self.permits.acquire() => permit,
             };
-            let response = self.peers.follows(*node, member, &self.vote, self.deadline).await;
+            let response = self.peers.is_following(*node, member, &self.vote, self.deadline).await;
             drop(permit);
 
             match response {

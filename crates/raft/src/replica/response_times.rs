@@ -56,7 +56,7 @@ mod tests {
     }
 
     /// Returns the estimate after a timeout of `silence`, followed by a round trip of 120 ms.
-    fn after_silence(silence: Duration) -> Duration {
+    fn estimate_after_timeout(silence: Duration) -> Duration {
         let times = ResponseTimes::default();
         times.record_timeout(2, silence);
         times.record_round_trip(2, ms(120), ms(110));
@@ -65,11 +65,11 @@ mod tests {
 
     #[test]
     fn estimate_is_at_least_the_shortest_round_trip() {
-        assert_eq!(after_silence(ms(1)), ms(110));
+        assert_eq!(estimate_after_timeout(ms(1)), ms(110));
     }
 
     #[test]
     fn estimate_recovers_when_member_responds_again() {
-        assert_eq!(after_silence(ms(900)), ms(120));
+        assert_eq!(estimate_after_timeout(ms(900)), ms(120));
     }
 }

@@ -33,7 +33,7 @@ impl Replica {
     }
 
     /// Returns the error for an admin request that needs the leader.
-    pub(crate) fn not_leader(&self) -> MembersError {
+    pub(crate) fn not_leader_error(&self) -> MembersError {
         let leader = self.leadership().role.not_leader().leader;
         MembersError::not_leader(leader.map(|(_, member)| member))
     }
@@ -42,7 +42,7 @@ impl Replica {
     /// node leads.
     pub(crate) fn require_leader(&self) -> MembersResult<Leadership> {
         let current = self.leadership();
-        if current.is_leader() { Ok(current) } else { Err(self.not_leader()) }
+        if current.is_leader() { Ok(current) } else { Err(self.not_leader_error()) }
     }
 
     /// Returns how many entries `node` is behind this leader's log. Returns `None` if this node is
@@ -60,7 +60,7 @@ impl Replica {
     pub(crate) async fn follow_consensus(&self, join_handler: &JoinHandler) {
         let reason = self.follow_metrics(join_handler).await;
         // An unsupported level explains the stop better than openraft's own error.
-        let reason = self.progress.levels.unsupported().map_or(reason, |beyond| beyond.to_string());
+        let reason = self.progress.levels.unsupported().map_or(reason, |error| error.to_string());
 
         if matches!(self.health(), Health::Removed(_)) {
             // A removed node has no leader, so it must stop sending health reports.
@@ -78,7 +78,7 @@ impl Replica {
         let addresses = self.peers.addresses();
         let recipients = self.peers.recipients();
         let current_address =
-            |id, logged: &Member| addresses.get(id).unwrap_or_else(|| logged.clone());
+            |id, in_log: &Member| addresses.get(id).unwrap_or_else(|| in_log.clone());
 
         let mut metrics = raft.server_metrics();
         loop {
@@ -90,7 +90,7 @@ impl Replica {
                 addresses.update_from_log(membership.nodes());
                 addresses.record_move(id, join_handler.member());
                 let members =
-                    membership.nodes().map(|(id, logged)| (*id, current_address(*id, logged)));
+                    membership.nodes().map(|(id, in_log)| (*id, current_address(*id, in_log)));
 
                 let role = match latest.current_leader {
                     Some(leader) if leader == id && latest.state == ServerState::Leader => {

@@ -38,23 +38,23 @@ impl Replica {
     }
 
     /// Marks this node as failed, unless it is stopping or has already failed.
-    pub(super) fn record_consensus_stopped(&self, why: &str) {
+    pub(super) fn record_consensus_stopped(&self, reason: &str) {
         self.health.send_if_modified(|health| {
-            let failed = !matches!(health, Health::Stopping | Health::Failed(_));
-            if failed {
-                tracing::error!(%why, "consensus stopped");
-                *health = Health::Failed(why.into());
+            let is_new_failure = !matches!(health, Health::Stopping | Health::Failed(_));
+            if is_new_failure {
+                tracing::error!(why = %reason, "consensus stopped");
+                *health = Health::Failed(reason.into());
             }
-            failed
+            is_new_failure
         });
     }
 
     /// Records this node's clock skew from the voters' median. A node with excessive skew may not
     /// lead.
     pub(crate) fn record_clock_skew(&self, skew_ms: i64) {
-        let skewed = skew_ms.unsigned_abs() > millis(self.config.clock_skew_max);
+        let is_skewed = skew_ms.unsigned_abs() > millis(self.config.clock_skew_max);
         self.health.send_if_modified(|health| {
-            let new = match (&*health, skewed) {
+            let new_health = match (&*health, is_skewed) {
                 (Health::Serving | Health::ClockSkewed { .. }, true) => {
                     Health::ClockSkewed { skew_ms }
                 }
@@ -62,28 +62,28 @@ impl Replica {
                 _ => return false,
             };
 
-            let changed = *health != new;
-            *health = new;
+            let changed = *health != new_health;
+            *health = new_health;
             changed
         });
     }
 
     /// Stops serving calls, because this node's state may have diverged from that of the other
     /// members.
-    pub(crate) fn fence(&self, why: String) {
+    pub(crate) fn fence(&self, reason: String) {
         self.health.send_if_modified(|health| {
             if !matches!(health, Health::Serving | Health::ClockSkewed { .. }) {
                 return false;
             }
 
-            tracing::error!(%why, "this node has stopped serving");
-            *health = Health::Fenced(why.into());
+            tracing::error!(why = %reason, "this node has stopped serving");
+            *health = Health::Fenced(reason.into());
             true
         });
     }
 
     /// Stops consensus, since this node was removed from its cluster.
-    pub(crate) async fn retire(&self, reason: String) {
+    pub(crate) async fn stop_after_removal(&self, reason: String) {
         let changed = self.health.send_if_modified(|health| {
             let changed =
                 !matches!(health, Health::Stopping | Health::Failed(_) | Health::Removed(_));

@@ -52,10 +52,10 @@ impl AppliedIndex {
     }
 
     fn encode(self) -> Vec<u8> {
-        let head = [FORMAT_VERSION, u8::from(self.is_exact)];
+        let header = [FORMAT_VERSION, u8::from(self.is_exact)];
         let indexes = [self.index, self.stopped_at].map(u64::to_be_bytes).concat();
-        let checksum = (row_digest(&head, &indexes) as u32).to_be_bytes();
-        [&head[..], &indexes[..], &checksum[..]].concat()
+        let checksum = (row_digest(&header, &indexes) as u32).to_be_bytes();
+        [&header[..], &indexes[..], &checksum[..]].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
@@ -127,7 +127,7 @@ impl AppliedFile {
     }
 
     /// Records that a command of the entry at `index` may stop the node.
-    pub(crate) fn stop_at(&self, index: u64, is_replaying: bool) {
+    pub(crate) fn record_suspect(&self, index: u64, is_replaying: bool) {
         if is_replaying && self.was_inexact {
             self.stopped_at.store(index, Ordering::Release);
             self.write();
@@ -155,8 +155,8 @@ impl AppliedFile {
 
     /// Brings the file up to date.
     pub(crate) fn write(&self) {
-        let mut open = self.file.lock();
-        let Some((file, stored)) = &mut *open else { return };
+        let mut guard = self.file.lock();
+        let Some((file, stored)) = &mut *guard else { return };
 
         let is_exact = self.is_exact.load(Ordering::Acquire);
         let stopped_at = self.stopped_at.load(Ordering::Acquire);
@@ -207,7 +207,7 @@ mod tests {
         assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 was applied, but not recorded");
 
         // The watchdog suspects a command of entry 4, but the entry is then applied successfully.
-        replay.stop_at(4, true);
+        replay.record_suspect(4, true);
         assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 must not become skippable");
         replay.advance(4, true);
         replay.close(true);
@@ -217,7 +217,7 @@ mod tests {
         );
 
         // Later starts preserve the index of the command that stopped the node.
-        AppliedFile::open(&dir, true).stop_at(11, true);
+        AppliedFile::open(&dir, true).record_suspect(11, true);
         AppliedFile::open(&dir, true).advance(4, true);
         assert_eq!(
             AppliedIndex::read(&dir),
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn record_stays_inexact_in_replay_after_early_power_cut() {
+    fn applied_index_is_not_trusted_during_replay_after_power_cut() {
         let disk = MemDisk::new();
         AppliedFile::open(&open(&disk), false).advance(9, false);
         disk.crash(Loss::Unsynced);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn power_cut_while_serving_leaves_inexact_record() {
+    fn applied_index_is_marked_inexact_after_power_cut_while_serving() {
         let disk = MemDisk::new();
         let dir = open(&disk);
         let applied_file = AppliedFile::open(&dir, true);

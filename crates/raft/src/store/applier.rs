@@ -41,13 +41,13 @@ const INLINE_BACKOFF_ENTRIES: u32 = 64;
 const DIGESTS_MAX: usize = 64;
 
 /// Entries to apply, with the callers that wait for their replies.
-pub(crate) type Chunk = VecDeque<EntryResponder<TypeConfig>>;
+pub(crate) type EntryChunk = VecDeque<EntryResponder<TypeConfig>>;
 
 /// A job for the apply thread.
 pub(crate) enum Job {
-    Apply(Chunk, oneshot::Sender<io::Result<()>>),
+    Apply(EntryChunk, oneshot::Sender<io::Result<()>>),
     Install(SnapshotFile, oneshot::Sender<io::Result<()>>),
-    Applied(oneshot::Sender<io::Result<(Option<LogId>, StoredMembership)>>),
+    GetAppliedState(oneshot::Sender<io::Result<(Option<LogId>, StoredMembership)>>),
 }
 
 /// Applies committed entries to the state machine, and publishes their rows and replies.
@@ -67,7 +67,7 @@ pub(crate) struct Applier {
     reported_up_to: Option<LogId>,
     /// Whether an inline apply was aborted. The in-memory fields then reflect an entry that the
     /// state doesn't contain, and must be reloaded.
-    is_ahead: bool,
+    needs_reload: bool,
     /// The number of upcoming entries that must not be applied inline.
     inline_backoff: u32,
     /// Logs commands that may stop the node. `None` in offline tools and simulations.
@@ -101,52 +101,54 @@ impl Applier {
             progress,
             events,
             reported_up_to,
-            is_ahead: false,
+            needs_reload: false,
             inline_backoff: 0,
             watchdog: None,
         };
-        applier.restore()?;
+        applier.reload_from_state()?;
         Ok(applier)
     }
 
     /// Attaches a watchdog. Replayed entries are then never applied inline, since only the apply
     /// thread is monitored.
     pub(crate) fn with_watchdog(self, watchdog: Option<Arc<ApplyWatchdog>>) -> Self {
-        let index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
-        let replayed = index(self.reported_up_to).saturating_sub(index(self.applied));
+        let next_index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
+        let entries_to_replay =
+            next_index(self.reported_up_to).saturating_sub(next_index(self.applied));
         let inline_backoff =
-            watchdog.as_ref().map_or(0, |_| u32::try_from(replayed).unwrap_or(u32::MAX));
+            watchdog.as_ref().map_or(0, |_| u32::try_from(entries_to_replay).unwrap_or(u32::MAX));
         Self { inline_backoff, watchdog, ..self }
     }
 
     pub(crate) fn run_job(&mut self, job: Job) {
-        let ready = if std::mem::take(&mut self.is_ahead) { self.restore() } else { Ok(()) };
+        let reload_result =
+            if std::mem::take(&mut self.needs_reload) { self.reload_from_state() } else { Ok(()) };
 
         // A caller that no longer waits is shutting down, so its result can be dropped.
         match job {
             Job::Apply(chunk, done) => {
-                let _ = done.send(ready.and_then(|()| self.apply_chunk(chunk)));
+                let _ = done.send(reload_result.and_then(|()| self.apply_chunk(chunk)));
             }
             Job::Install(file, done) => {
-                let _ = done.send(ready.and_then(|()| self.install(&file)));
+                let _ = done.send(reload_result.and_then(|()| self.install(&file)));
             }
-            Job::Applied(done) => {
-                let _ = done.send(ready.map(|()| (self.applied, self.membership.clone())));
+            Job::GetAppliedState(done) => {
+                let _ = done.send(reload_result.map(|()| (self.applied, self.membership.clone())));
             }
         }
     }
 
     /// Reloads the state machine's counters and the membership from the metadata stored with the
     /// state, and publishes them.
-    fn restore(&mut self) -> io::Result<()> {
+    fn reload_from_state(&mut self) -> io::Result<()> {
         let form = {
             let view = self.state.view();
             MarkerForm::from_marker(view.marker()).map_err(io::Error::other)?
         };
-        let known = self.progress.levels.known;
-        form.level.check_supported(known).map_err(io::Error::other)?;
+        let supported_level = self.progress.levels.known;
+        form.level.check_supported(supported_level).map_err(io::Error::other)?;
 
-        self.machine = Machine::restore(form.meta()).with_supported_level(known);
+        self.machine = Machine::restore(form.meta()).with_supported_level(supported_level);
         self.progress.levels.set_in_force(form.level);
         self.applied = form.applied();
         self.membership = form.membership().map_err(io::Error::other)?;
@@ -155,7 +157,7 @@ impl Applier {
 
         self.publish_members(self.membership.log_id() != self.progress.members().log_id());
         self.publish_checks()?;
-        self.publish(self.applied.map_or(0, |id| id.index()));
+        self.publish_progress(self.applied.map_or(0, |id| id.index()));
         Ok(())
     }
 
@@ -180,12 +182,12 @@ impl Applier {
 
     /// Publishes the applied index and the state machine's clocks to waiting readers. Call this
     /// only after the entry's rows are visible.
-    fn publish(&self, index: u64) {
+    fn publish_progress(&self, index: u64) {
         let meta = self.machine.meta();
         self.progress.base.store(meta.base, Ordering::Release);
-        let before = self.progress.clock.swap(meta.clock.0, Ordering::AcqRel);
-        if meta.clock.0 < before {
-            self.progress.clock_set_back_from.store(before, Ordering::Release);
+        let previous_clock = self.progress.clock.swap(meta.clock.0, Ordering::AcqRel);
+        if meta.clock.0 < previous_clock {
+            self.progress.clock_set_back_from.store(previous_clock, Ordering::Release);
         }
 
         self.progress.lease_clock.store(meta.lease_clock.0, Ordering::Release);
@@ -200,7 +202,7 @@ impl Applier {
         self.progress.applied.send_replace(index);
     }
 
-    fn apply_chunk(&mut self, chunk: Chunk) -> io::Result<()> {
+    fn apply_chunk(&mut self, chunk: EntryChunk) -> io::Result<()> {
         self.inline_backoff = self.inline_backoff.saturating_sub(chunk.len() as u32);
         for (entry, responder) in chunk {
             let applied = self.apply(entry, responder.is_some())?;
@@ -213,31 +215,31 @@ impl Applier {
 
     fn apply(&mut self, mut entry: Entry, wants_replies: bool) -> io::Result<Applied> {
         let mut changes = self.state.begin().map_err(io::Error::other)?;
-        let mut out = EntryOutput::new(self.events.clone(), wants_replies, false);
+        let mut output = EntryOutput::new(self.events.clone(), wants_replies, false);
         if let (Some(watchdog), Payload::Normal(proposal)) = (&self.watchdog, &mut entry.payload) {
             watchdog.begin_entry(entry.log_id, decode_cached(proposal)?);
-            out.watchdog = Some(Arc::clone(watchdog));
+            output.watchdog = Some(Arc::clone(watchdog));
         }
 
-        let marker = self.evaluate(&mut changes, &mut entry, &mut out)?;
+        let marker = self.evaluate(&mut changes, &mut entry, &mut output)?;
         if let Some(watchdog) = &self.watchdog {
             watchdog.end_entry(entry.log_id.index());
         }
 
         changes.commit(marker);
-        if out.sets_checks {
+        if output.sets_local_checks {
             self.publish_checks()?;
         }
-        Ok(self.publish_entry(entry.log_id, out))
+        Ok(self.publish_entry(entry.log_id, output))
     }
 
     /// Applies a chunk's leading short entries inline on the Raft task, which is faster than waking
     /// the apply thread. An entry qualifies if it takes microseconds, and blocks neither on the
     /// disk nor on a lock held during disk reads. If an entry turns out to be slow, it is aborted,
     /// and the apply thread starts it over.
-    pub(crate) fn apply_short(&mut self, chunk: &mut Chunk) -> io::Result<()> {
+    pub(crate) fn apply_short(&mut self, chunk: &mut EntryChunk) -> io::Result<()> {
         while let Some((entry, responder)) = chunk.front_mut() {
-            let Some(applied) = self.try_apply(entry, responder.is_some())? else { break };
+            let Some(applied) = self.try_apply_inline(entry, responder.is_some())? else { break };
             if let Some((_, Some(responder))) = chunk.pop_front() {
                 responder.send(applied);
             }
@@ -246,20 +248,24 @@ impl Applier {
     }
 
     /// Tries to apply an entry without blocking. Returns `None` if the apply thread must apply it.
-    fn try_apply(&mut self, entry: &mut Entry, wants_replies: bool) -> io::Result<Option<Applied>> {
-        if self.is_ahead || self.inline_backoff > 0 || !is_short(entry)? {
+    fn try_apply_inline(
+        &mut self,
+        entry: &mut Entry,
+        wants_replies: bool,
+    ) -> io::Result<Option<Applied>> {
+        if self.needs_reload || self.inline_backoff > 0 || !is_short(entry)? {
             return Ok(None);
         }
 
         let Some(mut changes) = self.state.try_begin() else { return Ok(None) };
-        let mut out = EntryOutput::new(self.events.clone(), wants_replies, true);
-        let marker = self.evaluate(&mut changes, entry, &mut out);
-        if !changes.would_block() && !out.has_events && changes.try_commit(marker?) {
-            return Ok(Some(self.publish_entry(entry.log_id, out)));
+        let mut output = EntryOutput::new(self.events.clone(), wants_replies, true);
+        let marker = self.evaluate(&mut changes, entry, &mut output);
+        if !changes.would_block() && !output.has_events && changes.try_commit(marker?) {
+            return Ok(Some(self.publish_entry(entry.log_id, output)));
         }
 
         // The entry would block or has raised events: discard its changes.
-        self.is_ahead = true;
+        self.needs_reload = true;
         self.inline_backoff = INLINE_BACKOFF_ENTRIES;
         Ok(None)
     }
@@ -270,76 +276,78 @@ impl Applier {
         &mut self,
         changes: &mut Changes,
         entry: &mut Entry,
-        out: &mut EntryOutput,
+        output: &mut EntryOutput,
     ) -> io::Result<Marker> {
         let id = entry.log_id;
-        out.reported = Some(id) <= self.reported_up_to;
-        out.start = self.progress.timeline.is_some().then(Instant::now);
+        output.is_already_reported = Some(id) <= self.reported_up_to;
+        output.start = self.progress.timeline.is_some().then(Instant::now);
 
         match &mut entry.payload {
             Payload::Blank => {}
             Payload::Membership(membership) => {
                 self.membership_bytes = encode_membership(membership);
-                let removes =
+                let removes_member =
                     self.membership.nodes().any(|node| membership.get_node(node.0).is_none());
                 self.membership = StoredMembership::new(Some(id), membership.clone());
-                self.publish_members(removes);
+                self.publish_members(removes_member);
             }
             Payload::Normal(proposal) => {
-                let mut core = decode_cached(proposal)?;
+                let mut batch = decode_cached(proposal)?;
                 // The first commands of a term must not advance the lease time, whatever the leader
                 // has proposed. Part of the time since the previous entry passed under another
                 // leader.
                 let term = id.committed_leader_id().term;
-                if self.lease_term.replace(term) != Some(term) && core.lease_advance.0 > 0 {
-                    Arc::make_mut(&mut core).lease_advance = DurationMs(0);
+                if self.lease_term.replace(term) != Some(term) && batch.lease_advance.0 > 0 {
+                    Arc::make_mut(&mut batch).lease_advance = DurationMs(0);
                 }
 
-                if Fault::DivergentReplica.is_planted() && out.wants_replies {
-                    Arc::make_mut(&mut core).stamp.0 += 1;
+                if Fault::DivergentReplica.is_planted() && output.wants_replies {
+                    Arc::make_mut(&mut batch).stamp.0 += 1;
                 }
 
                 // A follower computes replies, too, if its own callers are waiting for them.
                 if self.progress.awaited_replies.contains(id) {
-                    (out.wants_replies, out.awaited) = (true, Some(Arc::clone(&core)));
+                    (output.wants_replies, output.awaited_entry) = (true, Some(Arc::clone(&batch)));
                 }
 
-                let apply = || self.machine.apply(changes, LogIndex(id.index()), &core, out);
+                let apply = || self.machine.apply(changes, LogIndex(id.index()), &batch, output);
                 match catch_unwind(AssertUnwindSafe(apply)) {
                     Ok(Ok(())) => {}
                     // The entry was applied inline and would have blocked. The command has not
                     // failed, so don't log it.
                     Ok(Err(error)) if changes.would_block() => return Err(io::Error::other(error)),
-                    Ok(Err(ApplyError::UnsupportedLevel(beyond))) => {
-                        self.progress.levels.record_unsupported(beyond);
-                        return Err(io::Error::other(beyond));
+                    Ok(Err(ApplyError::UnsupportedLevel(unsupported))) => {
+                        self.progress.levels.record_unsupported(unsupported);
+                        return Err(io::Error::other(unsupported));
                     }
-                    Ok(Err(error)) => return Err(self.failure(id, &core, &error_chain(&error))),
-                    Err(_) => return Err(self.failure(id, &core, "a rule panicked")),
+                    Ok(Err(error)) => {
+                        return Err(self.report_failure(id, &batch, &error_chain(&error)));
+                    }
+                    Err(_) => return Err(self.report_failure(id, &batch, "a rule panicked")),
                 }
 
-                out.commands = core.commands.len();
-                let mut operations = core.commands.iter().map(|command| &command.operation);
-                out.sets_checks =
+                output.command_count = batch.commands.len();
+                let mut operations = batch.commands.iter().map(|command| &command.operation);
+                output.sets_local_checks =
                     operations.any(|operation| matches!(operation, Operation::SetLocalChecks(_)));
             }
         }
 
         self.applied = Some(id);
-        Ok(self.marker(&id))
+        Ok(self.build_marker(&id))
     }
 
     /// Logs the command at which the state machine failed, and returns the error.
     #[cold]
-    fn failure(&self, id: LogId, core: &CoreEntry, reason: &str) -> io::Error {
+    fn report_failure(&self, id: LogId, batch: &CoreEntry, reason: &str) -> io::Error {
         // The machine's position is that of the failed command, which gives its offset in the
         // entry.
         let meta = self.machine.meta();
-        let first = Position::new(meta.base, LogIndex(id.index()), 0);
-        let offset = meta.position.0.checked_sub(first.0).map(|offset| offset as usize);
+        let first_position = Position::new(meta.base, LogIndex(id.index()), 0);
+        let offset = meta.position.0.checked_sub(first_position.0).map(|offset| offset as usize);
         let suspect = self.watchdog.as_ref().zip(offset);
         let suspect = suspect.and_then(|(watchdog, offset)| {
-            watchdog.log_suspect(id, core, offset, format_args!("{reason}"))
+            watchdog.log_suspect(id, batch, offset, format_args!("{reason}"))
         });
 
         io::Error::other(match suspect {
@@ -349,12 +357,13 @@ impl Applier {
     }
 
     /// Publishes the results of an entry whose rows are now visible. Returns the replies.
-    fn publish_entry(&self, id: LogId, out: EntryOutput) -> Applied {
-        let EntryOutput { replies, costly, digest, notices, lease_due, has_events, .. } = out;
+    fn publish_entry(&self, id: LogId, output: EntryOutput) -> Applied {
+        let EntryOutput { replies, costly, digest, lease_notices, lease_due, has_events, .. } =
+            output;
         if let Some(watchdog) = &self.watchdog {
             watchdog.record_applied(id.index());
         }
-        self.progress.commands.fetch_add(out.commands as u64, Ordering::Relaxed);
+        self.progress.commands.fetch_add(output.command_count as u64, Ordering::Relaxed);
 
         if has_events && let Some(events) = &self.events {
             events.visible();
@@ -362,42 +371,43 @@ impl Applier {
         if let Some(digest) = digest {
             self.remember_digest(digest);
         }
-        if let (Some(timeline), Some(start)) = (&self.progress.timeline, out.start) {
+        if let (Some(timeline), Some(start)) = (&self.progress.timeline, output.start) {
             let applied = Some((start, Instant::now()));
             timeline.record(id.index()..id.index() + 1, |times| times.applied = applied);
         }
 
         // Subscribers are notified before the reads that wait for this entry resume.
         if let Some(sink) = &self.events {
-            out.key_notices
+            output
+                .key_notices
                 .into_iter()
                 .for_each(|(tenant, db, notice)| sink.key_notice(&tenant, db, notice));
         }
-        self.publish(id.index());
+        self.publish_progress(id.index());
 
         if let Some(due) = lease_due {
             self.progress.record_lease_due(due);
         }
 
         // Watchers and lock waiters on followers need this entry, so send its commit without delay.
-        if has_events || !notices.is_empty() {
+        if has_events || !lease_notices.is_empty() {
             self.progress.follower_waiters.record_waiter();
         }
         if let Some(sink) = &self.events {
-            notices.into_iter().for_each(|notice| sink.lease(notice));
-            for (tenant, subject, event) in out.logins {
+            lease_notices.into_iter().for_each(|notice| sink.lease(notice));
+            for (tenant, subject, event) in output.logins {
                 sink.login(&tenant, &subject, event);
             }
         }
 
-        if let Some(entry) = &out.awaited {
+        if let Some(entry) = &output.awaited_entry {
             self.progress.awaited_replies.deliver(id, entry, &replies);
         }
-        let elapsed = out.first_command_start.map(|start| start.elapsed()).unwrap_or_default();
+        let elapsed = output.first_command_start.map(|start| start.elapsed()).unwrap_or_default();
         Applied { replies, costly, elapsed }
     }
 
-    fn marker(&self, id: &LogId) -> Marker {
+    fn build_marker(&self, id: &LogId) -> Marker {
         let form = MarkerForm {
             meta: self.machine.meta().clone(),
             applied: Some(log_id_to_parts(id)),
@@ -419,11 +429,11 @@ impl Applier {
 
     fn install(&mut self, file: &SnapshotFile) -> io::Result<()> {
         let received = file.received.lock().take();
-        let installed = match received {
+        let result = match received {
             Some(received) => self.state.install_received(*received),
             None => self.state.install(&file.path),
         };
-        let jumped = match installed {
+        let was_installed = match result {
             Ok(_) => true,
             // The entries applied meanwhile already cover the snapshot, so it is not needed.
             Err(StateError::NotNewer { .. }) => false,
@@ -431,8 +441,8 @@ impl Applier {
         };
 
         self.progress.digests.lock().clear();
-        self.restore()?;
-        if jumped && let Some(sink) = &self.events {
+        self.reload_from_state()?;
+        if was_installed && let Some(sink) = &self.events {
             sink.snapshot_installed();
         }
         Ok(())
@@ -470,28 +480,28 @@ struct EntryOutput {
     wants_replies: bool,
     /// The entry being applied, if this node is a follower whose own callers wait for the entry's
     /// replies.
-    awaited: Option<Arc<CoreEntry>>,
+    awaited_entry: Option<Arc<CoreEntry>>,
     replies: Vec<Reply>,
     costly: Vec<(usize, Work)>,
     /// When the entry's first command began. Only measured if replies are wanted.
     first_command_start: Option<Instant>,
     /// When the current command began. Only measured if replies are wanted.
     command_start: Option<Instant>,
-    commands: usize,
+    command_count: usize,
     digest: Option<(Position, StateDigest)>,
-    notices: Vec<LeaseNotice>,
+    lease_notices: Vec<LeaseNotice>,
     key_notices: Vec<(TenantId, u8, KeyNotice)>,
     logins: Vec<(TenantId, SubjectId, LoginEvent)>,
     lease_due: Option<LeaseMs>,
     start: Option<Instant>,
     /// Whether the entry may have changed the local check setting. Such an entry is never applied
     /// inline.
-    sets_checks: bool,
+    sets_local_checks: bool,
     /// Whether the entry raised any events.
     has_events: bool,
     /// Whether the entry was already in the log at startup, so that its events are not reported
     /// again.
-    reported: bool,
+    is_already_reported: bool,
     /// Whether the Raft task applies the entry itself. That attempt may be aborted, so events are
     /// not forwarded.
     is_inline: bool,
@@ -524,8 +534,8 @@ impl Replies for EntryOutput {
     }
 
     fn report_work(&mut self, offset: usize, work: Work) {
-        let took = self.command_start.map(|start| start.elapsed()).unwrap_or_default();
-        self.costly.push((offset, timed_work(work, took)));
+        let elapsed = self.command_start.map(|start| start.elapsed()).unwrap_or_default();
+        self.costly.push((offset, timed_work(work, elapsed)));
     }
 
     fn digest(&mut self, position: Position, digest: StateDigest) {
@@ -537,13 +547,13 @@ impl Replies for EntryOutput {
         // Erasure events are reported even during a log replay: missing one would leave personal
         // data behind, whereas repeating one is harmless.
         let sink = self.events.as_ref().filter(|_| !self.is_inline);
-        if let Some(sink) = sink.filter(|_| !self.reported || event.erases) {
+        if let Some(sink) = sink.filter(|_| !self.is_already_reported || event.erases) {
             sink.event(event);
         }
     }
 
     fn login(&mut self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
-        let sink = self.events.as_ref().filter(|_| !self.reported);
+        let sink = self.events.as_ref().filter(|_| !self.is_already_reported);
         match sink {
             // An inline apply may still be aborted, so hold the event back until the commit.
             Some(_) if self.is_inline => {
@@ -560,7 +570,7 @@ impl Replies for EntryOutput {
 
     fn lease(&mut self, notice: LeaseNotice) {
         if self.events.is_some() {
-            self.notices.push(notice);
+            self.lease_notices.push(notice);
         }
     }
 

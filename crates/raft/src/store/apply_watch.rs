@@ -60,12 +60,12 @@ pub(crate) struct ApplyWatchdog {
     /// Whether `replay` is set. Reading this takes no lock.
     is_replaying: AtomicBool,
     replay: Mutex<Option<ReplayCursor>>,
-    applied: AppliedFile,
+    applied_file: AppliedFile,
 }
 
 struct WatchedEntry {
     id: LogId,
-    core: Arc<CoreEntry>,
+    batch: Arc<CoreEntry>,
     /// Whether one of the entry's commands has been logged as a command that may stop the node.
     is_logged: bool,
 }
@@ -78,10 +78,10 @@ impl ApplyWatchdog {
         cluster: ClusterId,
         replay_upto: Option<u64>,
     ) -> io::Result<Arc<Self>> {
-        let watch = Arc::new(Self::new(dir, cluster, replay_upto));
-        let watched = Arc::downgrade(&watch);
-        background::thread("jeton-watch", move || watch_until_dropped(&watched))?;
-        Ok(watch)
+        let watchdog = Arc::new(Self::new(dir, cluster, replay_upto));
+        let weak_watchdog = Arc::downgrade(&watchdog);
+        background::thread("jeton-watch", move || watch_until_dropped(&weak_watchdog))?;
+        Ok(watchdog)
     }
 
     fn new(dir: &DataDir, cluster: ClusterId, replay_upto: Option<u64>) -> Self {
@@ -91,15 +91,15 @@ impl ApplyWatchdog {
             entry: Mutex::default(),
             offset: AtomicUsize::new(0),
             is_replaying: AtomicBool::new(replay.is_some()),
-            applied: AppliedFile::open(dir, replay.is_some()),
+            applied_file: AppliedFile::open(dir, replay.is_some()),
             replay: Mutex::new(replay),
         }
     }
 
-    pub(crate) fn begin_entry(&self, id: LogId, core: Arc<CoreEntry>) {
+    pub(crate) fn begin_entry(&self, id: LogId, batch: Arc<CoreEntry>) {
         let mut entry = self.entry.lock();
         self.offset.store(0, Ordering::Relaxed);
-        *entry = Some(WatchedEntry { id, core, is_logged: false });
+        *entry = Some(WatchedEntry { id, batch, is_logged: false });
     }
 
     #[inline]
@@ -112,8 +112,8 @@ impl ApplyWatchdog {
 
     /// Records that the state machine has finished the entry at `index`.
     pub(crate) fn end_entry(&self, index: u64) {
-        let ended = self.entry.lock().take();
-        if ended.is_some_and(|entry| entry.is_logged) {
+        let finished_entry = self.entry.lock().take();
+        if finished_entry.is_some_and(|entry| entry.is_logged) {
             tracing::warn!(
                 index,
                 "this node has applied the entry of that command: if the node keeps running, \
@@ -135,12 +135,12 @@ impl ApplyWatchdog {
 
     /// Records that the entry at `index` has taken effect. Call this before sending its replies.
     pub(crate) fn record_applied(&self, index: u64) {
-        self.applied.advance(index, self.is_replaying.load(Ordering::Relaxed));
+        self.applied_file.advance(index, self.is_replaying.load(Ordering::Relaxed));
     }
 
     /// Records that the node has stopped and sends no more replies.
     pub(crate) fn close(&self) {
-        self.applied.close(self.is_replaying.load(Ordering::Relaxed));
+        self.applied_file.close(self.is_replaying.load(Ordering::Relaxed));
     }
 
     /// Writes the running command to the `APPLYING` file. Logs it if the previous start crashed in
@@ -150,7 +150,7 @@ impl ApplyWatchdog {
         let mut replay = self.replay.lock();
         let entry = self.entry.lock();
         let (Some(cursor), Some(watched)) = (&mut *replay, &*entry) else { return };
-        let Some(command) = watched.core.commands.get(offset) else { return };
+        let Some(command) = watched.batch.commands.get(offset) else { return };
 
         let id = watched.id;
         let location = (watched.id.index(), offset as u64);
@@ -165,7 +165,7 @@ impl ApplyWatchdog {
         }
     }
 
-    fn running(&self) -> Option<(LogId, usize)> {
+    fn running_command(&self) -> Option<(LogId, usize)> {
         let entry = self.entry.lock();
         entry.as_ref().map(|entry| (entry.id, self.offset.load(Ordering::Relaxed)))
     }
@@ -174,7 +174,7 @@ impl ApplyWatchdog {
     fn log_if_running(&self, id: LogId, offset: usize, reason: fmt::Arguments<'_>) {
         if let Some(entry) = self.entry.lock().as_mut().filter(|entry| entry.id == id) {
             entry.is_logged = true;
-            self.log_suspect(id, &entry.core, offset, reason);
+            self.log_suspect(id, &entry.batch, offset, reason);
         }
     }
 
@@ -182,16 +182,16 @@ impl ApplyWatchdog {
     pub(crate) fn log_suspect(
         &self,
         entry: LogId,
-        core: &CoreEntry,
+        batch: &CoreEntry,
         offset: usize,
         reason: fmt::Arguments<'_>,
     ) -> Option<CommandId> {
         let id = CommandId::new(self.cluster, entry, offset);
-        CommandSummary::new(id, core.commands.get(offset)?).log(format_args!(
+        CommandSummary::new(id, batch.commands.get(offset)?).log(format_args!(
             "a command may stop this node: {reason}. If the other nodes stop at it too, see \
              docs/operate/skip-a-command.md"
         ));
-        self.applied.stop_at(entry.index(), self.is_replaying.load(Ordering::Relaxed));
+        self.applied_file.record_suspect(entry.index(), self.is_replaying.load(Ordering::Relaxed));
         Some(id)
     }
 }
@@ -261,54 +261,56 @@ struct CommandCost {
     baseline_mib: u64,
     /// How long the command has run. It is the sum of the poll intervals, so it excludes time when
     /// the process was suspended.
-    time: Duration,
+    running_time: Duration,
     logged_at: Option<Duration>,
 }
 
 impl CommandCost {
     /// Adds one poll interval. Returns the memory growth in MiB if the command must be logged now.
-    fn add(&mut self, interval: Duration, resident_mib: u64) -> Option<u64> {
-        self.time += interval;
+    fn record_poll(&mut self, interval: Duration, resident_mib: u64) -> Option<u64> {
+        self.running_time += interval;
         let growth = resident_mib.saturating_sub(self.baseline_mib);
         let is_due = match self.logged_at {
-            Some(logged_at) => self.time >= logged_at + LOG_REPEAT_INTERVAL,
-            None => self.time >= SLOW_COMMAND_THRESHOLD || growth >= MEMORY_GROWTH_THRESHOLD_MIB,
+            Some(logged_at) => self.running_time >= logged_at + LOG_REPEAT_INTERVAL,
+            None => {
+                self.running_time >= SLOW_COMMAND_THRESHOLD || growth >= MEMORY_GROWTH_THRESHOLD_MIB
+            }
         };
         is_due.then(|| {
-            self.logged_at = Some(self.time);
+            self.logged_at = Some(self.running_time);
             growth
         })
     }
 }
 
-fn watch_until_dropped(watch: &Weak<ApplyWatchdog>) {
+fn watch_until_dropped(watchdog: &Weak<ApplyWatchdog>) {
     let mut cost = None::<CommandCost>;
     let mut interval = Duration::ZERO;
-    while let Some(watch) = watch.upgrade() {
-        match (watch.running(), &mut cost) {
+    while let Some(watchdog) = watchdog.upgrade() {
+        match (watchdog.running_command(), &mut cost) {
             (Some(command), Some(cost)) if cost.command == command => {
-                if let Some(mib) = cost.add(interval, resident_mib()) {
-                    let ms = cost.time.as_millis();
+                if let Some(mib) = cost.record_poll(interval, resident_mib()) {
+                    let ms = cost.running_time.as_millis();
                     let reason =
                         format_args!("it has taken {ms} ms and {mib} MiB of memory so far");
-                    watch.log_if_running(command.0, command.1, reason);
+                    watchdog.log_if_running(command.0, command.1, reason);
                 }
             }
             // Another command is running, or none: start a new measurement.
             (running, _) => {
                 cost = running.map(|command| {
                     let baseline_mib = resident_mib();
-                    let time = Duration::ZERO;
-                    CommandCost { command, baseline_mib, time, logged_at: None }
+                    let running_time = Duration::ZERO;
+                    CommandCost { command, baseline_mib, running_time, logged_at: None }
                 });
             }
         }
 
-        watch.applied.write();
-        let is_replaying = watch.is_replaying.load(Ordering::Relaxed);
+        watchdog.applied_file.write();
+        let is_replaying = watchdog.is_replaying.load(Ordering::Relaxed);
         interval = if is_replaying { REPLAY_POLL_INTERVAL } else { POLL_INTERVAL };
         // Release the reference before sleeping, so that the watchdog can be dropped.
-        drop(watch);
+        drop(watchdog);
         std::thread::sleep(interval);
     }
 }
@@ -336,26 +338,26 @@ mod tests {
 
     /// Replays entries that each have one cheap and one expensive command, and simulates a crash at
     /// `crash_at`. Returns the index and offset of the first command that was logged in each entry.
-    fn replay(dir: &DataDir, end: Option<(u64, usize)>) -> Vec<(u64, usize)> {
+    fn replay(dir: &DataDir, crash_at: Option<(u64, usize)>) -> Vec<(u64, usize)> {
         let short = Operation::Touch(Touch { token: Presented::Opaque(SecretDigest([0; 16])) });
         let command = |operation| Arc::new(Command { tenant: None, request: None, operation });
         let commands = vec![command(short), command(Operation::DigestAt)];
         let core = Arc::new(CoreEntry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands });
-        let watch = ApplyWatchdog::new(dir, ClusterId([1; 16]), Some(LAST_INDEX));
+        let watchdog = ApplyWatchdog::new(dir, ClusterId([1; 16]), Some(LAST_INDEX));
 
         let mut logged = Vec::new();
         for index in 1..=LAST_INDEX + 1 {
-            watch.begin_entry(log_id(1, 1, index), Arc::clone(&core));
-            let is_logged = || watch.entry.lock().as_ref().unwrap().is_logged;
+            watchdog.begin_entry(log_id(1, 1, index), Arc::clone(&core));
+            let is_logged = || watchdog.entry.lock().as_ref().unwrap().is_logged;
             for offset in 0..2 {
-                let before = is_logged();
-                watch.begin_command(offset);
-                logged.extend((is_logged() && !before).then_some((index, offset)));
-                if end == Some((index, offset)) {
+                let was_logged = is_logged();
+                watchdog.begin_command(offset);
+                logged.extend((is_logged() && !was_logged).then_some((index, offset)));
+                if crash_at == Some((index, offset)) {
                     return logged;
                 }
             }
-            watch.end_entry(index);
+            watchdog.end_entry(index);
         }
         logged
     }
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn crashing_short_command_is_logged_one_start_later() {
+    fn short_command_that_crashes_is_logged_at_the_third_start() {
         let dir = dir(&MemDisk::new());
         assert_eq!(replay(&dir, Some((7, 0))), []);
         assert_eq!(replay(&dir, Some((7, 0))), []);
@@ -383,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn kill_after_replay_logs_no_suspect() {
+    fn kill_after_completed_replay_blames_no_command() {
         let dir = dir(&MemDisk::new());
         assert_eq!(replay(&dir, Some((LAST_INDEX + 1, 1))), []);
         assert_eq!(replay(&dir, None), []);
@@ -401,10 +403,15 @@ mod tests {
     fn slow_or_memory_heavy_command_is_logged_once_a_minute() {
         let logged_after = |mib_per_second: u64| {
             let command = (log_id(1, 1, 1), 0);
-            let mut cost =
-                CommandCost { command, baseline_mib: 500, time: Duration::ZERO, logged_at: None };
+            let mut cost = CommandCost {
+                command,
+                baseline_mib: 500,
+                running_time: Duration::ZERO,
+                logged_at: None,
+            };
             let second = Duration::from_secs(1);
-            let logged = (1..130).filter(|s| cost.add(second, 500 + s * mib_per_second).is_some());
+            let logged =
+                (1..130).filter(|s| cost.record_poll(second, 500 + s * mib_per_second).is_some());
             logged.collect::<Vec<u64>>()
         };
 

@@ -61,10 +61,11 @@ impl AwaitedReplies {
         for (offset, request, deliver) in callers {
             // Compare the request ids, because an operator may have made this node skip a command
             // that the leader applies.
-            let found = entry.commands.get(offset).and_then(|command| command.request.as_ref());
+            let applied_request =
+                entry.commands.get(offset).and_then(|command| command.request.as_ref());
             // Commands beyond the entry's budget have no reply: the leader proposes them again.
             if let Some(reply) = replies.get(offset)
-                && found.is_some_and(|found| found.id == request)
+                && applied_request.is_some_and(|applied_request| applied_request.id == request)
             {
                 deliver(reply.clone());
             }

@@ -52,7 +52,7 @@ pub struct LogStore {
     log: RaftLog,
     shared: Arc<Mutex<Shared>>,
     /// The latency of appends, including the fsync.
-    pub(crate) durations: Arc<DurationHistogram>,
+    pub(crate) append_latencies: Arc<DurationHistogram>,
     /// The write times of entries, if tracing is enabled.
     pub(crate) timeline: Option<Arc<Timeline>>,
     /// The commands that this node skips, if there are any.
@@ -64,7 +64,7 @@ struct Shared {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
-    decoded: VecDeque<(LogId, Arc<CoreEntry>)>,
+    decoded_cache: VecDeque<(LogId, Arc<CoreEntry>)>,
 }
 
 impl LogStore {
@@ -81,35 +81,36 @@ impl LogStore {
             vote: vote.map_err(io::Error::other)?,
             committed: state.committed.map(log_id).transpose()?,
             purged: state.purged.map(|(_, bytes)| log_id(bytes)).transpose()?,
-            decoded: VecDeque::new(),
+            decoded_cache: VecDeque::new(),
         };
 
         let shared = Arc::new(Mutex::new(shared));
-        let durations = Arc::default();
-        Ok(Self { log, shared, durations, timeline: None, skipped: None })
+        let append_latencies = Arc::default();
+        Ok(Self { log, shared, append_latencies, timeline: None, skipped: None })
     }
 
     /// Reads the entries in `from..to`, or fewer if they exceed [`READ_BYTES_MAX`].
-    fn entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+    fn read_entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let records = self.log.read(from, to, READ_BYTES_MAX).map_err(io::Error::other)?;
-        let entries = records.into_iter().map(|(index, record)| self.entry(index, record));
+        let entries = records.into_iter().map(|(index, record)| self.decode_entry(index, record));
         let mut entries = entries.collect::<io::Result<Vec<Entry>>>()?;
 
         if let Some(skipped) = &self.skipped {
-            entries.iter_mut().try_for_each(|entry| skipped.remove_from(entry))?;
+            entries.iter_mut().try_for_each(|entry| skipped.replace_in_entry(entry))?;
         }
         Ok(entries)
     }
 
     /// Decodes a log record, and attaches its decoded commands if they are cached.
-    fn entry(&self, index: u64, record: Bytes) -> io::Result<Entry> {
+    fn decode_entry(&self, index: u64, record: Bytes) -> io::Result<Entry> {
         let mut entry = decode_record(index, record).map_err(io::Error::other)?;
         if let Payload::Normal(proposal) = &mut entry.payload {
             let shared = self.shared.lock();
-            let found = shared.decoded.binary_search_by_key(&index, |(id, _)| id.index());
-            proposal.entry = found
+            let search_result =
+                shared.decoded_cache.binary_search_by_key(&index, |(id, _)| id.index());
+            proposal.entry = search_result
                 .ok()
-                .and_then(|slot| shared.decoded.get(slot))
+                .and_then(|slot| shared.decoded_cache.get(slot))
                 .filter(|(id, _)| *id == entry.log_id)
                 .map(|(_, decoded)| Arc::clone(decoded));
         }
@@ -172,7 +173,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let (mut from, to) = bounds(&range);
         let mut all = Vec::new();
         while from < to {
-            let batch = self.entries(from, to)?;
+            let batch = self.read_entries(from, to)?;
             let Some(last) = batch.last() else { break };
             from = last.log_id.index() + 1;
             all.extend(batch);
@@ -181,7 +182,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        if start < end { self.entries(start, end) } else { Ok(Vec::new()) }
+        if start < end { self.read_entries(start, end) } else { Ok(Vec::new()) }
     }
 
     /// Streams entries, and evicts them from the cache of decoded entries. Only openraft's apply
@@ -195,26 +196,26 @@ impl RaftLogReader<TypeConfig> for LogStore {
     {
         let (from, to) = bounds(&range);
         let store = self.clone();
-        let steps = stream::unfold(Some((store, from, to)), |state| async move {
+        let batches = stream::unfold(Some((store, from, to)), |state| async move {
             let (store, from, to) = state?;
             if from >= to {
                 return None;
             }
 
-            match store.entries(from, to) {
+            match store.read_entries(from, to) {
                 Err(error) => Some((vec![Err(error)], None)),
                 Ok(batch) => {
                     let next = batch.last()?.log_id.index() + 1;
                     let mut shared = store.shared.lock();
-                    while shared.decoded.front().is_some_and(|(id, _)| id.index() < next) {
-                        shared.decoded.pop_front();
+                    while shared.decoded_cache.front().is_some_and(|(id, _)| id.index() < next) {
+                        shared.decoded_cache.pop_front();
                     }
                     drop(shared);
                     Some((batch.into_iter().map(Ok).collect(), Some((store, next, to))))
                 }
             }
         });
-        futures::StreamExt::flat_map(steps, stream::iter)
+        futures::StreamExt::flat_map(batches, stream::iter)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -241,9 +242,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
 
-        let (done, saved) = completion();
-        self.log.save_vote(encode_vote(vote), done);
-        saved.await?;
+        let (callback, write_finished) = completion_channel();
+        self.log.save_vote(encode_vote(vote), callback);
+        write_finished.await?;
         self.shared.lock().vote = Some(*vote);
         Ok(())
     }
@@ -265,43 +266,43 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let mut first = None;
+        let mut first_index = None;
         let mut records = Vec::new();
         for entry in entries {
-            first.get_or_insert(entry.log_id.index());
+            first_index.get_or_insert(entry.log_id.index());
             records.push(encode_record(&entry));
 
             // For an entry that this node proposed, notify the proposer, and cache the decoded
             // commands.
             let Payload::Normal(proposal) = entry.payload else { continue };
-            if let Some(appended) = proposal.appended {
-                appended(entry.log_id);
+            if let Some(on_appended) = proposal.appended {
+                on_appended(entry.log_id);
             }
             if let Some(decoded) = proposal.entry {
                 let mut shared = self.shared.lock();
-                if shared.decoded.len() >= DECODED_CACHE_CAPACITY {
-                    shared.decoded.pop_front();
+                if shared.decoded_cache.len() >= DECODED_CACHE_CAPACITY {
+                    shared.decoded_cache.pop_front();
                 }
-                shared.decoded.push_back((entry.log_id, decoded));
+                shared.decoded_cache.push_back((entry.log_id, decoded));
             }
         }
 
-        let Some(first) = first else {
+        let Some(first_index) = first_index else {
             callback.io_completed(Ok(()));
             return Ok(());
         };
         if Fault::EarlyConfirmation.is_planted() {
             callback.io_completed(Ok(()));
-            self.log.append(first, records, Box::new(|_| {}));
+            self.log.append(first_index, records, Box::new(|_| {}));
             return Ok(());
         }
 
         // Report the append to openraft only once it is fsynced.
         let start = Instant::now();
-        let durations = Arc::clone(&self.durations);
+        let durations = Arc::clone(&self.append_latencies);
         let timeline = self.timeline.clone();
-        let indexes = first..first + records.len() as u64;
-        let done = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
+        let indexes = first_index..first_index + records.len() as u64;
+        let on_fsynced = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
             durations.add(start.elapsed());
             if let Some(timeline) = timeline {
                 let written = Some((start, Instant::now()));
@@ -309,7 +310,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             callback.io_completed(result.map_err(io::Error::other));
         });
-        self.log.append(first, records, done);
+        self.log.append(first_index, records, on_fsynced);
         Ok(())
     }
 
@@ -317,14 +318,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let from = last.map_or(0, |id| id.index() + 1);
         {
             let mut shared = self.shared.lock();
-            while shared.decoded.back().is_some_and(|(id, _)| id.index() >= from) {
-                shared.decoded.pop_back();
+            while shared.decoded_cache.back().is_some_and(|(id, _)| id.index() >= from) {
+                shared.decoded_cache.pop_back();
             }
         }
 
-        let (done, truncated) = completion();
-        self.log.truncate_from(from, done);
-        truncated.await
+        let (callback, write_finished) = completion_channel();
+        self.log.truncate_from(from, callback);
+        write_finished.await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
@@ -332,17 +333,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
 
-        let (done, purged) = completion();
-        self.log.purge(upto.index(), encode_log_id(&upto), done);
-        purged.await?;
+        let (callback, write_finished) = completion_channel();
+        self.log.purge(upto.index(), encode_log_id(&upto), callback);
+        write_finished.await?;
         self.shared.lock().purged = Some(upto);
         Ok(())
     }
 }
 
 /// A completion callback for the log, and the future that waits for it.
-fn completion() -> (jeton_storage::log::WriteCallback, impl Future<Output = io::Result<()>> + Send)
-{
+fn completion_channel()
+-> (jeton_storage::log::WriteCallback, impl Future<Output = io::Result<()>> + Send) {
     let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
         // The receiver is gone if the node is stopping.

@@ -67,8 +67,9 @@ impl Progress {
     /// write that was acknowledged before. This rule is needed because a new leader uses its last
     /// entry as the read index, and the next leader may discard that entry.
     pub(crate) fn has_reached(&self, target: ConfirmedIndex, applied: u64) -> bool {
-        let replaced = || target.term > 0 && self.term.load(Ordering::Acquire) > target.term;
-        applied >= target.index || replaced()
+        let has_applied_later_term =
+            || target.term > 0 && self.term.load(Ordering::Acquire) > target.term;
+        applied >= target.index || has_applied_later_term()
     }
 
     /// The members as of the last applied entry.

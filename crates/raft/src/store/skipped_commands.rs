@@ -58,15 +58,15 @@ impl SkippedCommands {
     /// Reads the skipped commands from a data directory.
     pub(crate) fn read(dir: &DataDir) -> io::Result<Self> {
         let file = dir.path().join(SKIPPED_FILE_NAME);
-        let Some(stamp) = dir.stamped() else { return Ok(Self::default()) };
+        let Some(stamp) = dir.current_stamp() else { return Ok(Self::default()) };
         if !dir.disk().exists(&file)? {
             return Ok(Self::default());
         }
 
         let bytes = dir.disk().open_to_read(&file)?.read_all()?;
-        let id =
+        let parse_id =
             |line: &str| line.parse().ok().filter(|id: &CommandId| id.belongs_to(stamp.cluster));
-        let ids: Option<_> = String::from_utf8_lossy(&bytes).lines().map(id).collect();
+        let ids: Option<_> = String::from_utf8_lossy(&bytes).lines().map(parse_id).collect();
         ids.map(Self).ok_or_else(|| {
             let message = format!(
                 "{} is damaged: copy it from another node of this cluster, or replace this node",
@@ -100,7 +100,7 @@ impl SkippedCommands {
             }
 
             // A command can't be skipped if the state already contains its changes.
-            let command = logged_command(log, id).map_err(boxed(StartError::Log))?;
+            let command = read_command_from_log(log, id).map_err(boxed(StartError::Log))?;
             if applied >= Some(id.index) && !command.as_deref().is_some_and(is_placeholder) {
                 return Err(StartError::Config(format!(
                     "skip_commands names {id}, but this node has already applied entry {}, and \
@@ -142,19 +142,19 @@ impl SkippedCommands {
     }
 
     /// Replaces each skipped command in `entry` with a no-op.
-    pub(crate) fn remove_from(&self, entry: &mut Entry) -> io::Result<()> {
+    pub(crate) fn replace_in_entry(&self, entry: &mut Entry) -> io::Result<()> {
         let mut ids = self.0.iter().filter(|id| id.entry() == entry.log_id).peekable();
         let (Some(_), Payload::Normal(proposal)) = (ids.peek(), &mut entry.payload) else {
             return Ok(());
         };
 
-        let mut core = codec::decode_entry(&proposal.bytes).map_err(io::Error::other)?;
+        let mut batch = codec::decode_entry(&proposal.bytes).map_err(io::Error::other)?;
         for id in ids {
-            if let Some(command) = core.commands.get_mut(id.place) {
+            if let Some(command) = batch.commands.get_mut(id.place) {
                 *command = Arc::new(PLACEHOLDER);
             }
         }
-        *proposal = Proposal::from(Arc::new(core));
+        *proposal = Proposal::from(Arc::new(batch));
         Ok(())
     }
 }
@@ -177,7 +177,7 @@ fn check_unacknowledged(id: &CommandId, applied: AppliedIndex) -> Result<(), Sta
 }
 
 /// Reads the command with this id from the log. Returns `None` if the log doesn't contain it.
-fn logged_command(log: &RaftLog, id: &CommandId) -> io::Result<Option<Arc<Command>>> {
+fn read_command_from_log(log: &RaftLog, id: &CommandId) -> io::Result<Option<Arc<Command>>> {
     let log_state = log.state();
     if log_state.first.is_none_or(|first| id.index < first) || Some(id.index) > log_state.last {
         return Ok(None);
@@ -188,8 +188,8 @@ fn logged_command(log: &RaftLog, id: &CommandId) -> io::Result<Option<Arc<Comman
     let entry = decode_record(index, record).map_err(io::Error::other)?;
     match entry.payload {
         Payload::Normal(proposal) if entry.log_id == id.entry() => {
-            let core = codec::decode_entry(&proposal.bytes).map_err(io::Error::other)?;
-            Ok(core.commands.get(id.place).cloned())
+            let batch = codec::decode_entry(&proposal.bytes).map_err(io::Error::other)?;
+            Ok(batch.commands.get(id.place).cloned())
         }
         _ => Ok(None),
     }

@@ -45,7 +45,9 @@ impl SnapshotFile {
 }
 
 /// Returns the current base file as an openraft snapshot, or `None` if there is no base file.
-pub(crate) fn current(state: &jeton_storage::state::State) -> io::Result<Option<Snapshot>> {
+pub(crate) fn current_snapshot(
+    state: &jeton_storage::state::State,
+) -> io::Result<Option<Snapshot>> {
     let Some(base) = state.base() else { return Ok(None) };
     let form = MarkerForm::decode(&base.marker.opaque).map_err(io::Error::other)?;
     let meta = SnapshotMeta {
@@ -77,7 +79,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         if self.force {
             self.machine.build_base().await?;
         }
-        current(self.machine.state())?.ok_or_else(|| {
+        current_snapshot(self.machine.state())?.ok_or_else(|| {
             io::Error::other("no base file could be made: too much changed meanwhile")
         })
     }

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::Snapshot;
-use super::applier::{Applier, Chunk, Job};
+use super::applier::{Applier, EntryChunk, Job};
 use super::snapshot::{self, SnapshotBuilder, SnapshotFile};
 use crate::host::worker;
 use crate::types::encoding::{FormError, decode_membership, encode_membership};
@@ -137,16 +137,26 @@ impl MarkerForm {
 
     /// Builds the metadata for a state that was restored from a backup. Returns the digest of the
     /// rows, and the metadata.
-    pub(crate) fn restored(
+    pub(crate) fn for_restored_state(
         meta: Meta,
         level: Level,
-        at: LogId,
+        applied_id: LogId,
         membership: &RaftMembership,
     ) -> (u128, Self) {
         let rows = meta.rows;
-        let at = Some(log_id_to_parts(&at));
+        let applied_id = Some(log_id_to_parts(&applied_id));
         let membership = encode_membership(membership);
-        (rows, Self { meta, applied: at, membership_at: at, membership, leased_in: None, level })
+        (
+            rows,
+            Self {
+                meta,
+                applied: applied_id,
+                membership_at: applied_id,
+                membership,
+                leased_in: None,
+                level,
+            },
+        )
     }
 
     /// Encodes this metadata as the opaque bytes of a [`Marker`].
@@ -199,14 +209,14 @@ fn log_id_from_parts(parts: (u64, u64, u64)) -> LogId {
 struct ApplyWorker {
     applier: Arc<Mutex<Applier>>,
     /// The apply thread's queue. `None` in a simulation, which schedules each job separately.
-    thread: Option<mpsc::Sender<Job>>,
+    job_queue: Option<mpsc::Sender<Job>>,
 }
 
 impl ApplyWorker {
     fn start(applier: Applier) -> io::Result<Self> {
         let applier = Arc::new(Mutex::new(applier));
         if background::is_simulated() {
-            return Ok(Self { applier, thread: None });
+            return Ok(Self { applier, job_queue: None });
         }
 
         let (jobs, inbox) = mpsc::channel();
@@ -216,12 +226,12 @@ impl ApplyWorker {
                 thread_applier.lock().run_job(job);
             }
         })?;
-        Ok(Self { applier, thread: Some(jobs) })
+        Ok(Self { applier, job_queue: Some(jobs) })
     }
 
     fn send(&self, job: Job) -> io::Result<()> {
-        if let Some(thread) = &self.thread {
-            return thread.send(job).map_err(|_| thread_ended_error());
+        if let Some(job_queue) = &self.job_queue {
+            return job_queue.send(job).map_err(|_| thread_ended_error());
         }
         let applier = Arc::clone(&self.applier);
         background::start("jeton-apply", move || applier.lock().run_job(job))
@@ -229,13 +239,13 @@ impl ApplyWorker {
 
     /// Applies the leading cheap entries of `chunk` on the calling task, and removes them from the
     /// chunk. Never blocks.
-    fn apply_short(&self, chunk: &mut Chunk) -> io::Result<()> {
+    fn apply_short(&self, chunk: &mut EntryChunk) -> io::Result<()> {
         match self.applier.try_lock() {
             Some(mut applier) if chunk.len() <= INLINE_CHUNK_ENTRIES_MAX => {
                 // Convert a panic into an error, because openraft would otherwise notice it only at
                 // the next entry.
-                let applied = AssertUnwindSafe(|| applier.apply_short(chunk));
-                catch_unwind(applied).unwrap_or_else(|_| Err(io::Error::other("a rule panicked")))
+                let apply = AssertUnwindSafe(|| applier.apply_short(chunk));
+                catch_unwind(apply).unwrap_or_else(|_| Err(io::Error::other("a rule panicked")))
             }
             _ => Ok(()),
         }
@@ -256,7 +266,7 @@ fn to_io_error(error: StateError) -> io::Error {
 /// last handle is dropped.
 #[derive(Clone)]
 pub struct StateMachine {
-    jobs: ApplyWorker,
+    apply_worker: ApplyWorker,
     state: State,
     sync_log: SyncLog,
 }
@@ -268,7 +278,7 @@ impl StateMachine {
     /// # Errors
     /// If no thread can be started.
     pub(crate) fn start(state: State, sync_log: SyncLog, applier: Applier) -> io::Result<Self> {
-        Ok(Self { jobs: ApplyWorker::start(applier)?, state, sync_log })
+        Ok(Self { apply_worker: ApplyWorker::start(applier)?, state, sync_log })
     }
 
     pub(crate) fn state(&self) -> &State {
@@ -280,7 +290,7 @@ impl StateMachine {
         job: impl FnOnce(oneshot::Sender<io::Result<T>>) -> Job,
     ) -> io::Result<T> {
         let (sender, receiver) = oneshot::channel();
-        self.jobs.send(job(sender))?;
+        self.apply_worker.send(job(sender))?;
         receiver.await.map_err(|_| thread_ended_error())?
     }
 
@@ -299,11 +309,11 @@ impl StateMachine {
     /// and should be retried.
     pub(crate) async fn build_base(&self) -> io::Result<bool> {
         self.checkpoint().await?;
-        self.build_base_of_checkpoint().await
+        self.build_base_from_checkpoint().await
     }
 
     /// Builds a base file of the last checkpoint.
-    pub(crate) async fn build_base_of_checkpoint(&self) -> io::Result<bool> {
+    pub(crate) async fn build_base_from_checkpoint(&self) -> io::Result<bool> {
         let state = self.state.clone();
         let build = move || {
             // Build at a low priority, unless the base file is overdue. Under constant load,
@@ -323,7 +333,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        self.run_job(Job::Applied).await
+        self.run_job(Job::GetAppliedState).await
     }
 
     async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
@@ -334,8 +344,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // chunk.
         let mut chunks = entries.ready_chunks(CHUNK_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
-            let mut chunk = chunk.into_iter().collect::<io::Result<Chunk>>()?;
-            self.jobs.apply_short(&mut chunk)?;
+            let mut chunk = chunk.into_iter().collect::<io::Result<EntryChunk>>()?;
+            self.apply_worker.apply_short(&mut chunk)?;
             if !chunk.is_empty() {
                 self.run_job(|done| Job::Apply(chunk, done)).await?;
             }
@@ -361,6 +371,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        snapshot::current(&self.state)
+        snapshot::current_snapshot(&self.state)
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct ClaimedStores {
     pub(crate) skipped: SkippedCommands,
     pub(crate) yielded: YieldState,
     /// Logs commands that may stop the node. `None` in a simulation, which has no threads.
-    pub(crate) watch: Option<Arc<ApplyWatchdog>>,
+    pub(crate) watchdog: Option<Arc<ApplyWatchdog>>,
 }
 
 /// Opens the log and the state. Fails if they don't belong to this node.
@@ -51,8 +51,8 @@ pub(crate) async fn open(
     let open = move || {
         let log_dir = log_dir(&config);
         let state_dir = state_dir(&config);
-        let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
-        parts.check_log_exists().map_err(boxed(StartError::Ownership))?;
+        let node_dirs = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
+        node_dirs.check_log_exists().map_err(boxed(StartError::Ownership))?;
         for dir in [&log_dir, &state_dir] {
             disk.create_dir_all(dir).map_err(boxed(StartError::State))?;
         }
@@ -78,7 +78,7 @@ pub(crate) async fn open(
             // Vary the threshold by node id, so that the members don't all write checkpoints at
             // once.
             checkpoint_stagger_percent: dir
-                .stamped()
+                .current_stamp()
                 .map_or(0, |stamp| (stamp.node % 7 * 4) as usize),
             indexed_bytes_min: Some(LARGE_BASE_BYTES),
         };
@@ -93,7 +93,7 @@ pub(crate) async fn open(
         let base = state.base().map(|base| base.marker.index);
         let applied = report.applied.as_ref().map(|marker| marker.index);
         let has_state = applied.is_some() || base.is_some();
-        parts.check(&log, has_state).map_err(boxed(StartError::Ownership))?;
+        node_dirs.check(&log, has_state).map_err(boxed(StartError::Ownership))?;
         check_continuity(&log.state(), applied, base)?;
 
         // If the state was repaired from an older base file, the log may be purged beyond that
@@ -123,25 +123,26 @@ impl Stores {
         let incarnation = random().map_err(StartError::Thread)?;
         let dir = Arc::clone(dir);
         let to_skip = config.skip_commands.clone();
-        let accepted = config.other_clusters.clone();
-        let is_watched = !background::is_simulated();
+        let accepted_clusters = config.other_clusters.clone();
+        let needs_watchdog = !background::is_simulated();
         let log_dir = log_dir(config);
         let state_dir = state_dir(config);
 
         let claim = move || {
-            let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
-            parts
+            let node_dirs = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
+            node_dirs
                 .claim(&self.log, Incarnation(incarnation))
                 .map_err(boxed(StartError::Ownership))?;
 
             let applied = self.state.marker().map(|marker| marker.index);
             let skipped = SkippedCommands::open(&dir, cluster, &to_skip, &self.log, applied)?;
-            let yielded = YieldState::open(&dir, &accepted).map_err(boxed(StartError::DataDir))?;
+            let yielded =
+                YieldState::open(&dir, &accepted_clusters).map_err(boxed(StartError::DataDir))?;
 
             let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied);
-            let watch = is_watched.then(|| ApplyWatchdog::start(&dir, cluster, replay_upto));
-            let watch = watch.transpose().map_err(StartError::Thread)?;
-            Ok(ClaimedStores { stores: self, skipped, yielded, watch })
+            let watchdog = needs_watchdog.then(|| ApplyWatchdog::start(&dir, cluster, replay_upto));
+            let watchdog = watchdog.transpose().map_err(StartError::Thread)?;
+            Ok(ClaimedStores { stores: self, skipped, yielded, watchdog })
         };
         worker::run("jeton-claim", claim).await.map_err(StartError::Thread)?
     }
@@ -174,9 +175,9 @@ pub(crate) fn check_continuity(
     // The state may be ahead of the log in one case: the node crashed after installing a snapshot,
     // but before purging the log up to it. The log then still contains the vote for the snapshot's
     // sender.
-    let installed = log.vote.is_some() && applied == base;
+    let has_installed_snapshot = log.vote.is_some() && applied == base;
     match applied {
-        Some(applied) if Some(applied) > log.last.max(purged) && !installed => {
+        Some(applied) if Some(applied) > log.last.max(purged) && !has_installed_snapshot => {
             Err(StartError::LogLost { applied, last: log.last })
         }
         _ => Ok(()),
@@ -189,12 +190,12 @@ mod tests {
 
     use super::*;
 
-    fn log(last: Option<u64>, purged: Option<u64>, vote: bool) -> LogState {
+    fn log(last: Option<u64>, purged: Option<u64>, has_vote: bool) -> LogState {
         LogState {
             first: None,
             last,
             purged: purged.map(|index| (index, Bytes::new())),
-            vote: vote.then(Bytes::new),
+            vote: has_vote.then(Bytes::new),
             committed: None,
             owner: None,
         }

@@ -23,7 +23,7 @@ use crate::store::state_machine::{MarkerForm, StateMachine};
 use crate::types::{Entry, Payload, Proposal, TypeConfig, log_id};
 
 /// Builds test stores. Holds the state's memory budget in bytes.
-struct Builder(usize);
+struct TestStoreBuilder(usize);
 
 /// A memory budget in which all rows fit.
 const LARGE_MEMORY_BYTES: usize = 1 << 30;
@@ -31,7 +31,7 @@ const LARGE_MEMORY_BYTES: usize = 1 << 30;
 /// Objects that must outlive a store.
 type Guard = (Checkpointer, TempDir);
 
-impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for TestStoreBuilder {
     async fn build(&self) -> Result<(Guard, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let disk = Arc::new(RealDisk);
@@ -57,7 +57,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_pass_openraft_test_suite() {
-    Suite::test_all(Builder(LARGE_MEMORY_BYTES)).await.unwrap();
+    Suite::test_all(TestStoreBuilder(LARGE_MEMORY_BYTES)).await.unwrap();
 }
 
 /// Returns an entry that advances the lease time by `ms`.
@@ -79,8 +79,8 @@ fn lease_entry(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
 /// earlier term. Part of that time passed under another leader, so the first entry of a term must
 /// not advance the lease clock.
 #[tokio::test(flavor = "multi_thread")]
-async fn lease_time_is_counted_within_a_term() {
-    let (_guard, _log, mut machine) = Builder(LARGE_MEMORY_BYTES).build().await.unwrap();
+async fn first_entry_of_a_term_does_not_advance_lease_clock() {
+    let (_guard, _log, mut machine) = TestStoreBuilder(LARGE_MEMORY_BYTES).build().await.unwrap();
     let clock = |machine: &StateMachine| {
         let view = machine.state().view();
         MarkerForm::from_marker(view.marker()).unwrap().meta().lease_clock.0
@@ -117,7 +117,7 @@ fn entry(index: u64, operations: Vec<Operation>) -> EntryResponder<TypeConfig> {
     (Entry { log_id: log_id(1, 1, index), payload: Payload::Normal(proposal) }, None)
 }
 
-fn proof(number: u64) -> Operation {
+fn seen_once(number: u64) -> Operation {
     Operation::SeenOnce(SeenOnce {
         kind: RecordKind::new("proof").unwrap(),
         issuer: IssuerId::new("app").unwrap(),
@@ -133,15 +133,16 @@ fn proof(number: u64) -> Operation {
 async fn short_entries_give_same_state_with_rows_in_memory_or_on_disk() {
     let mut digests = Vec::new();
     for memory in [64 << 10, LARGE_MEMORY_BYTES] {
-        let (_guard, _log, mut machine) = Builder(memory).build().await.unwrap();
+        let (_guard, _log, mut machine) = TestStoreBuilder(memory).build().await.unwrap();
 
         // Write 10,000 rows, which don't fit into the smaller memory budget.
         let settings = TenantSettings::default();
         let create = CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: false };
         let mut entries = vec![entry(1, vec![Operation::CreateTenant(create)])];
         entries.extend(
-            (2..12)
-                .map(|index| entry(index, (0..1_000).map(|n| proof(index * 1_000 + n)).collect())),
+            (2..12).map(|index| {
+                entry(index, (0..1_000).map(|n| seen_once(index * 1_000 + n)).collect())
+            }),
         );
         machine.apply(futures::stream::iter(entries.into_iter().map(Ok))).await.unwrap();
         assert!(machine.build_base().await.unwrap());
@@ -149,7 +150,7 @@ async fn short_entries_give_same_state_with_rows_in_memory_or_on_disk() {
         // Apply single commands whose keys are scattered, so that they miss the cache. Half of the
         // keys are new.
         for index in 12..412 {
-            let single = entry(index, vec![proof(2_000 + index * 4_999 % 20_000)]);
+            let single = entry(index, vec![seen_once(2_000 + index * 4_999 % 20_000)]);
             machine.apply(futures::stream::iter([Ok(single)])).await.unwrap();
         }
 

@@ -89,12 +89,13 @@ impl YieldState {
     /// Returns the problem to report to operators, if this cluster duplicates an older cluster.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let older = self.older_cluster()?;
-        let what = format!("all calls are refused: this cluster has met an older cluster, {older}");
+        let description =
+            format!("all calls are refused: this cluster has met an older cluster, {older}");
         let advice = format!(
             "stop the cluster that lacks your newest logins and logouts; to keep this one, add \
              {older} to other_clusters on all its nodes, and restart them"
         );
-        Some(Trouble::new(TroubleKind::OlderCluster, what, &advice))
+        Some(Trouble::new(TroubleKind::OlderCluster, description, &advice))
     }
 }
 
@@ -109,7 +110,7 @@ mod tests {
 
     const OLDER: ClusterId = ClusterId([7; 16]);
 
-    fn after_power_cut(disk: &MemDisk, accepted: &[ClusterId]) -> io::Result<YieldState> {
+    fn reopen_after_power_cut(disk: &MemDisk, accepted: &[ClusterId]) -> io::Result<YieldState> {
         disk.crash(Loss::Unsynced);
         let dir = DataDir::open(Arc::new(disk.clone()), Path::new("/d"), ExpectedOwner::default());
         let dir = Arc::new(dir.unwrap());
@@ -118,9 +119,9 @@ mod tests {
     }
 
     /// Returns a disk with a `YIELDED` file, which was written at the second attempt.
-    async fn yielded_after_a_failed_write() -> MemDisk {
+    async fn disk_with_yielded_file() -> MemDisk {
         let disk = MemDisk::new();
-        let yielded = after_power_cut(&disk, &[]).unwrap();
+        let yielded = reopen_after_power_cut(&disk, &[]).unwrap();
         yielded.yield_to(OLDER);
         for fails in [true, false] {
             disk.fail_syncs(fails);
@@ -130,21 +131,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn yield_persists_until_the_older_cluster_is_accepted() {
-        let disk = yielded_after_a_failed_write().await;
+    async fn older_cluster_is_remembered_across_restarts_until_operator_accepts_it() {
+        let disk = disk_with_yielded_file().await;
         assert_eq!(
-            after_power_cut(&disk, &[ClusterId([8; 16])]).unwrap().older_cluster(),
+            reopen_after_power_cut(&disk, &[ClusterId([8; 16])]).unwrap().older_cluster(),
             Some(OLDER)
         );
-        assert_eq!(after_power_cut(&disk, &[OLDER]).unwrap().older_cluster(), None);
-        assert_eq!(after_power_cut(&disk, &[]).unwrap().older_cluster(), None);
+        assert_eq!(reopen_after_power_cut(&disk, &[OLDER]).unwrap().older_cluster(), None);
+        assert_eq!(reopen_after_power_cut(&disk, &[]).unwrap().older_cluster(), None);
     }
 
     #[tokio::test]
     async fn damaged_file_fails_startup() {
-        let disk = yielded_after_a_failed_write().await;
+        let disk = disk_with_yielded_file().await;
         disk.damage(Path::new("/d/YIELDED"), Vec::clear);
-        let error = after_power_cut(&disk, &[]).err().unwrap();
+        let error = reopen_after_power_cut(&disk, &[]).err().unwrap();
         assert!(error.to_string().contains("YIELDED is damaged"), "{error}");
     }
 }

@@ -55,8 +55,8 @@ impl Clock for SystemClock {
     // Clippy bans `SystemTime` in favour of `Clock`, which this code implements.
     #[allow(clippy::disallowed_types)]
     fn wall(&self) -> UnixMs {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        UnixMs(since.map_or(0, millis))
+        let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        UnixMs(since_epoch.map_or(0, millis))
     }
 
     fn uptime(&self) -> Duration {
@@ -72,7 +72,7 @@ impl Clock for SystemClock {
 }
 
 /// Collects the voters' clock reports, and derives the cluster's timestamps from them.
-pub(crate) struct Stamps {
+pub(crate) struct TimestampSource {
     clock: Arc<dyn Clock>,
     inner: Mutex<Inner>,
 }
@@ -91,11 +91,11 @@ struct Inner {
     last_stamp: UnixMs,
     /// Whether this leader is setting the cluster's clock back. Meanwhile it ignores the timestamps
     /// of applied entries, which are still ahead of the clock.
-    setting_back: bool,
+    is_setting_back: bool,
     /// When this node became leader, or `None` if it is not the leader.
     leader_since: Option<Instant>,
     /// When this leader proposed its previous entry. `None` before the first entry of its term.
-    last_entry: Option<Instant>,
+    last_entry_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -128,11 +128,7 @@ impl Inner {
 
     /// Computes and stores the median of the voters' wall clocks. Returns `None` unless a majority
     /// of each voter set in `configs` has reported recently.
-    fn median_of_fresh(
-        &mut self,
-        configs: &[BTreeSet<NodeId>],
-        uptime: Duration,
-    ) -> Option<UnixMs> {
+    fn update_median(&mut self, configs: &[BTreeSet<NodeId>], uptime: Duration) -> Option<UnixMs> {
         let is_fresh = |node: &NodeId| self.fresh_report(*node, uptime).is_some();
         if configs.is_empty() || !configs.iter().all(|config| is_majority(config, is_fresh)) {
             return None;
@@ -157,19 +153,21 @@ impl Inner {
     ) -> Option<ClusterClock> {
         let voter_time = self.median?.time;
         let fresh = self.reports.keys().filter_map(|node| self.fresh_report(*node, uptime));
-        let received = lower_median(fresh.filter_map(|report| {
+        let reported_time = lower_median(fresh.filter_map(|report| {
             Some(
                 ClockReading { time: report.cluster?, uptime: report.wall.uptime }
                     .extrapolate(uptime),
             )
         }));
-        if let Some(received) = received {
-            return Some(ClusterClock::from_peer(received, voter_time, uptime));
+        if let Some(reported_time) = reported_time {
+            return Some(ClusterClock::from_peer(reported_time, voter_time, uptime));
         }
 
         // A voter that has not reported yet may still know the cluster's clock.
-        let all = configs.iter().flatten().all(|node| self.fresh_report(*node, uptime).is_some());
-        (all || timed_out).then(|| ClusterClock::from_wall_time(voter_time, applied, uptime))
+        let all_voters_reported =
+            configs.iter().flatten().all(|node| self.fresh_report(*node, uptime).is_some());
+        (all_voters_reported || timed_out)
+            .then(|| ClusterClock::from_wall_time(voter_time, applied, uptime))
     }
 }
 
@@ -180,18 +178,18 @@ fn lower_median(times: impl Iterator<Item = UnixMs>) -> Option<UnixMs> {
     times.get(times.len().checked_sub(1)? / 2).copied()
 }
 
-impl Stamps {
+impl TimestampSource {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, inner: Mutex::default() }
     }
 
     /// Records the wall clock of a member or of this node.
-    pub(crate) fn report(&self, node: NodeId, wall: UnixMs, now: Instant) {
-        self.report_clocks(node, wall, None, now);
+    pub(crate) fn record_wall_clock(&self, node: NodeId, wall: UnixMs, now: Instant) {
+        self.record_clocks(node, wall, None, now);
     }
 
     /// Records a member's wall clock, and the cluster's clock if the member knows it.
-    pub(crate) fn report_clocks(
+    pub(crate) fn record_clocks(
         &self,
         node: NodeId,
         wall: UnixMs,
@@ -220,13 +218,13 @@ impl Stamps {
     pub(crate) fn set_leader_since(&self, leader_since: Option<Instant>) {
         let mut inner = self.inner.lock();
         inner.leader_since = leader_since;
-        inner.last_entry = None;
+        inner.last_entry_at = None;
     }
 
     /// Returns the median of the voters' wall clocks, or `None` unless a majority of each voter set
     /// in `configs` has reported recently.
     pub(crate) fn median(&self, configs: &[BTreeSet<NodeId>]) -> Option<UnixMs> {
-        self.inner.lock().median_of_fresh(configs, self.clock.uptime())
+        self.inner.lock().update_median(configs, self.clock.uptime())
     }
 
     /// Returns the leader's timestamp for a new entry or read index. `applied` is the timestamp of
@@ -235,7 +233,7 @@ impl Stamps {
     /// A new leader returns `None` until a majority has reported its clocks and the cluster's clock
     /// is known. After [`CLOCK_REPORTS_TIMEOUT`], it continues from the last timestamp instead. If
     /// there is no such timestamp, because no majority has ever reported, it still returns `None`.
-    pub(crate) fn stamp(
+    pub(crate) fn next_timestamp(
         &self,
         configs: &[BTreeSet<NodeId>],
         applied: UnixMs,
@@ -243,12 +241,12 @@ impl Stamps {
     ) -> Option<UnixMs> {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
-        let timed_out =
+        let has_waited_too_long =
             |leader_since| now.saturating_duration_since(leader_since) >= CLOCK_REPORTS_TIMEOUT;
-        let timed_out = inner.leader_since.is_some_and(timed_out);
+        let timed_out = inner.leader_since.is_some_and(has_waited_too_long);
 
         // Initialize the cluster's clock if necessary, and steer it towards the voters' time.
-        let voter_time = inner.median_of_fresh(configs, uptime);
+        let voter_time = inner.update_median(configs, uptime);
         if let Some(voter_time) = voter_time {
             let cluster = inner
                 .cluster
@@ -260,7 +258,7 @@ impl Stamps {
         }
 
         // Timestamps never decrease, unless the clock is being set back on purpose.
-        let applied = if inner.setting_back { UnixMs(0) } else { applied };
+        let applied = if inner.is_setting_back { UnixMs(0) } else { applied };
         inner.cluster = inner.cluster.map(|cluster| cluster.advanced_to(applied, uptime));
         let time = inner.cluster.map_or(UnixMs(0), |cluster| cluster.now(uptime));
         let stamp = time.max(inner.last_stamp).max(applied);
@@ -274,14 +272,14 @@ impl Stamps {
     pub(crate) fn set_back(&self, to: UnixMs) -> bool {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
-        if inner.setting_back {
+        if inner.is_setting_back {
             return false;
         }
 
         let voter_time = inner.median.map_or(to, |median| median.extrapolate(uptime));
         inner.cluster = Some(ClusterClock::from_peer(to, voter_time, uptime));
         inner.last_stamp = UnixMs(0);
-        inner.setting_back = true;
+        inner.is_setting_back = true;
         true
     }
 
@@ -295,13 +293,13 @@ impl Stamps {
         let halfway = to.plus(DurationMs(from.since(to).0 / 2));
         // Correct only times near `from`. A node that applies the entry much later already has the
         // correct time.
-        let is_jumped = |time: UnixMs| halfway < time && time <= from.plus(APPLY_LAG_MAX);
-        if inner.cluster.is_some_and(|cluster| is_jumped(cluster.now(uptime))) {
+        let is_affected_by_jump = |time: UnixMs| halfway < time && time <= from.plus(APPLY_LAG_MAX);
+        if inner.cluster.is_some_and(|cluster| is_affected_by_jump(cluster.now(uptime))) {
             let voter_time = inner.median.map_or(to, |median| median.extrapolate(uptime));
             inner.cluster = Some(ClusterClock::from_peer(to, voter_time, uptime));
         }
 
-        if is_jumped(inner.last_stamp) {
+        if is_affected_by_jump(inner.last_stamp) {
             inner.last_stamp = UnixMs(0);
         }
     }
@@ -309,7 +307,7 @@ impl Stamps {
     /// Stops ignoring the timestamps of applied entries after [`Self::set_back`]. Call this once
     /// the state machine's clock has been set back, too, or the attempt has failed.
     pub(crate) fn finish_set_back(&self) {
-        self.inner.lock().setting_back = false;
+        self.inner.lock().is_setting_back = false;
     }
 
     /// Returns how far the next entry advances the lease clock: the monotonic time since this
@@ -317,8 +315,8 @@ impl Stamps {
     /// to the following entry.
     pub(crate) fn lease_advance(&self, now: Instant) -> DurationMs {
         let mut inner = self.inner.lock();
-        let Some(last) = inner.last_entry else {
-            inner.last_entry = Some(now);
+        let Some(last) = inner.last_entry_at else {
+            inner.last_entry_at = Some(now);
             return DurationMs(0);
         };
 
@@ -327,14 +325,14 @@ impl Stamps {
         } else {
             millis(now.saturating_duration_since(last))
         };
-        inner.last_entry = Some(last + Duration::from_millis(elapsed));
+        inner.last_entry_at = Some(last + Duration::from_millis(elapsed));
         DurationMs(elapsed)
     }
 
     /// Returns the time that has passed since this leader's last entry, and that the lease clock
     /// doesn't include yet. Returns `None` before its first entry.
     pub(crate) fn uncounted_lease_time(&self, now: Instant) -> Option<Duration> {
-        self.inner.lock().last_entry.map(|last| now.saturating_duration_since(last))
+        self.inner.lock().last_entry_at.map(|last| now.saturating_duration_since(last))
     }
 
     /// Returns this node's best estimate of the cluster's current time. Works on followers, too.
@@ -417,7 +415,7 @@ mod tests {
     struct TestCluster {
         elapsed: Arc<TestClock>,
         started_at: Instant,
-        nodes: BTreeMap<NodeId, Stamps>,
+        nodes: BTreeMap<NodeId, TimestampSource>,
         /// Each host's clock offset from the true time.
         skew_ms: BTreeMap<NodeId, i64>,
         leader: NodeId,
@@ -428,7 +426,7 @@ mod tests {
     impl TestCluster {
         fn new(nodes: u64) -> Self {
             let elapsed = Arc::new(TestClock(AtomicU64::new(5_000)));
-            let mut group = Self {
+            let mut cluster = Self {
                 nodes: BTreeMap::new(),
                 skew_ms: (1..=nodes).map(|node| (node, 0)).collect(),
                 elapsed,
@@ -438,23 +436,23 @@ mod tests {
             };
 
             for node in 1..=nodes {
-                group.start(node);
+                cluster.start_node(node);
             }
-            group.lead(1);
-            group
+            cluster.elect(1);
+            cluster
         }
 
-        fn start(&mut self, node: NodeId) {
-            self.nodes.insert(node, Stamps::new(Arc::clone(&self.elapsed) as _));
+        fn start_node(&mut self, node: NodeId) {
+            self.nodes.insert(node, TimestampSource::new(Arc::clone(&self.elapsed) as _));
         }
 
-        fn lead(&mut self, leader: NodeId) {
+        fn elect(&mut self, leader: NodeId) {
             for (node, stamps) in &self.nodes {
                 stamps.set_leader_since((*node == leader).then(|| self.now()));
             }
             self.leader = leader;
             // Members report as soon as they learn of the leader.
-            self.report();
+            self.exchange_reports();
         }
 
         fn now(&self) -> Instant {
@@ -470,15 +468,15 @@ mod tests {
         }
 
         /// Exchanges one report and response between each running node and the leader.
-        fn report(&self) {
+        fn exchange_reports(&self) {
             let leader = &self.nodes[&self.leader];
             let configs = self.configs();
             for (node, stamps) in &self.nodes {
                 let wall = UnixMs(self.true_time().0.saturating_add_signed(self.skew_ms[node]));
-                leader.report_clocks(*node, wall, stamps.certain_cluster_time(), self.now());
+                leader.record_clocks(*node, wall, stamps.certain_cluster_time(), self.now());
             }
 
-            leader.stamp(&configs, self.applied, self.now());
+            leader.next_timestamp(&configs, self.applied, self.now());
             let median = leader.median(&configs).expect("a majority runs");
             for stamps in self.nodes.values() {
                 stamps.update_from_leader(median, leader.certain_cluster_time());
@@ -486,9 +484,9 @@ mod tests {
         }
 
         /// Simulates a new entry that all nodes apply, and returns its timestamp.
-        fn stamp(&mut self) -> UnixMs {
+        fn stamp_entry(&mut self) -> UnixMs {
             let leader = &self.nodes[&self.leader];
-            let stamp = leader.stamp(&self.configs(), self.applied, self.now());
+            let stamp = leader.next_timestamp(&self.configs(), self.applied, self.now());
             self.applied = stamp.expect("the leader knows the time");
             self.applied
         }
@@ -496,7 +494,7 @@ mod tests {
         fn advance(&self, seconds: u64) {
             for _ in 0..seconds {
                 self.elapsed.0.fetch_add(1_000, Ordering::AcqRel);
-                self.report();
+                self.exchange_reports();
             }
         }
 
@@ -508,9 +506,9 @@ mod tests {
 
         /// Asserts that three real seconds advance the cluster's clock by 3 s ± 100 ms.
         fn assert_normal_clock_rate(&mut self, when: &str) {
-            let start = self.stamp();
+            let start = self.stamp_entry();
             self.advance(3);
-            let advanced = self.stamp().since(start).0;
+            let advanced = self.stamp_entry().since(start).0;
             assert!((2_900..=3_100).contains(&advanced), "{when}: advanced {advanced} ms in 3 s");
         }
     }
@@ -520,25 +518,25 @@ mod tests {
         let days = i64::try_from(DAYS_40.0).unwrap();
         for skew_ms in [days, -days, 3_600_000, -3_600_000] {
             for nodes in [&[1][..], &[3], &[1, 2], &[1, 2, 3]] {
-                let mut group = TestCluster::new(3);
-                let started_at = group.stamp();
-                group.assert_normal_clock_rate("before");
+                let mut cluster = TestCluster::new(3);
+                let started_at = cluster.stamp_entry();
+                cluster.assert_normal_clock_rate("before");
 
-                group.set_skew(nodes, skew_ms);
-                group.assert_normal_clock_rate("during");
-                group.lead(2);
-                group.assert_normal_clock_rate("under a new leader");
+                cluster.set_skew(nodes, skew_ms);
+                cluster.assert_normal_clock_rate("during");
+                cluster.elect(2);
+                cluster.assert_normal_clock_rate("under a new leader");
 
                 // A node that was just started leads next.
-                group.start(3);
-                group.lead(3);
-                group.assert_normal_clock_rate("under a leader that was started meanwhile");
+                cluster.start_node(3);
+                cluster.elect(3);
+                cluster.assert_normal_clock_rate("under a leader that was started meanwhile");
 
-                group.set_skew(&[1, 2, 3], 0);
-                group.assert_normal_clock_rate("after");
+                cluster.set_skew(&[1, 2, 3], 0);
+                cluster.assert_normal_clock_rate("after");
 
                 // Each of the five checks above took three seconds.
-                let advanced = group.stamp().since(started_at).0;
+                let advanced = cluster.stamp_entry().since(started_at).0;
                 let elapsed = 15_000;
                 assert!(
                     advanced.abs_diff(elapsed) < 500,
@@ -550,12 +548,12 @@ mod tests {
 
     #[test]
     fn voter_time_is_adopted_after_full_cluster_restart() {
-        let mut group = TestCluster::new(3);
-        group.stamp();
-        group.elapsed.0.fetch_add(DAYS_40.0, Ordering::AcqRel);
-        (1..=3).for_each(|node| group.start(node));
-        group.lead(2);
-        assert_eq!(group.stamp(), group.true_time());
+        let mut cluster = TestCluster::new(3);
+        cluster.stamp_entry();
+        cluster.elapsed.0.fetch_add(DAYS_40.0, Ordering::AcqRel);
+        (1..=3).for_each(|node| cluster.start_node(node));
+        cluster.elect(2);
+        assert_eq!(cluster.stamp_entry(), cluster.true_time());
     }
 
     #[test]
@@ -563,53 +561,53 @@ mod tests {
         // The next leader is either node 1, which issued timestamps during the jump, or node 3,
         // which only received the wrong time from a leader.
         for next in [1, 3] {
-            let mut group = TestCluster::new(3);
+            let mut cluster = TestCluster::new(3);
             // All nodes restart with clocks that are 40 days ahead, so the cluster's clock jumps.
-            group.set_skew(&[1, 2, 3], i64::try_from(DAYS_40.0).unwrap());
-            (1..=3).for_each(|node| group.start(node));
-            group.lead(1);
-            group.lead(2);
+            cluster.set_skew(&[1, 2, 3], i64::try_from(DAYS_40.0).unwrap());
+            (1..=3).for_each(|node| cluster.start_node(node));
+            cluster.elect(1);
+            cluster.elect(2);
 
             // Node 2 reverts the jump, and all nodes apply that entry.
-            let from = group.stamp();
-            let to = group.true_time();
-            assert!(group.nodes[&2].set_back(to));
-            group.applied = to;
-            group.nodes.values().for_each(|stamps| stamps.follow_set_back(from, to));
-            group.nodes[&2].finish_set_back();
+            let from = cluster.stamp_entry();
+            let to = cluster.true_time();
+            assert!(cluster.nodes[&2].set_back(to));
+            cluster.applied = to;
+            cluster.nodes.values().for_each(|stamps| stamps.follow_set_back(from, to));
+            cluster.nodes[&2].finish_set_back();
 
-            group.lead(next);
-            assert_eq!(group.stamp(), to, "under node {next}");
+            cluster.elect(next);
+            assert_eq!(cluster.stamp_entry(), to, "under node {next}");
         }
     }
 
     #[test]
     fn leader_without_cluster_clock_waits_for_all_voters() {
-        let mut group = TestCluster::new(3);
-        let before = group.stamp();
-        group.set_skew(&[1, 2, 3], 3_600_000);
+        let mut cluster = TestCluster::new(3);
+        let before = cluster.stamp_entry();
+        cluster.set_skew(&[1, 2, 3], 3_600_000);
 
         // Two nodes were restarted. The third, which knows the time, has not reported yet.
-        let third = group.nodes.remove(&3).unwrap();
-        (1..=2).for_each(|node| group.start(node));
-        group.lead(1);
+        let third = cluster.nodes.remove(&3).unwrap();
+        (1..=2).for_each(|node| cluster.start_node(node));
+        cluster.elect(1);
 
-        let ahead = group.true_time().plus(DurationMs(3_600_000));
-        let leader = &group.nodes[&1];
-        let configs = group.configs();
-        let now = group.now();
-        leader.report(1, ahead, now);
-        leader.report(2, ahead, now);
-        assert_eq!(leader.stamp(&configs, group.applied, now), None);
+        let ahead = cluster.true_time().plus(DurationMs(3_600_000));
+        let leader = &cluster.nodes[&1];
+        let configs = cluster.configs();
+        let now = cluster.now();
+        leader.record_wall_clock(1, ahead, now);
+        leader.record_wall_clock(2, ahead, now);
+        assert_eq!(leader.next_timestamp(&configs, cluster.applied, now), None);
 
-        leader.report_clocks(3, ahead, third.certain_cluster_time(), now);
-        assert_eq!(leader.stamp(&configs, group.applied, now), Some(before));
+        leader.record_clocks(3, ahead, third.certain_cluster_time(), now);
+        assert_eq!(leader.next_timestamp(&configs, cluster.applied, now), Some(before));
     }
 
     /// Creates a single node, to which the test reports the other nodes' clocks.
-    fn single_node() -> (Arc<TestClock>, Stamps) {
+    fn single_node() -> (Arc<TestClock>, TimestampSource) {
         let elapsed = Arc::new(TestClock(AtomicU64::new(5_000)));
-        (Arc::clone(&elapsed), Stamps::new(elapsed))
+        (Arc::clone(&elapsed), TimestampSource::new(elapsed))
     }
 
     fn voters(ids: &[NodeId]) -> Vec<BTreeSet<NodeId>> {
@@ -620,11 +618,11 @@ mod tests {
     fn median_ignores_one_faulty_clock() {
         let (_, stamps) = single_node();
         let now = Instant::now();
-        stamps.report(1, UnixMs(1_000_000), now);
-        stamps.report(2, UnixMs(1_000_010), now);
-        stamps.report(3, UnixMs(9_999_999_999), now);
+        stamps.record_wall_clock(1, UnixMs(1_000_000), now);
+        stamps.record_wall_clock(2, UnixMs(1_000_010), now);
+        stamps.record_wall_clock(3, UnixMs(9_999_999_999), now);
         assert_eq!(stamps.median(&voters(&[1, 2, 3])), Some(UnixMs(1_000_010)));
-        stamps.report(3, UnixMs(0), now);
+        stamps.record_wall_clock(3, UnixMs(0), now);
         assert_eq!(stamps.median(&voters(&[1, 2, 3])), Some(UnixMs(1_000_000)));
     }
 
@@ -632,8 +630,8 @@ mod tests {
     fn earlier_clock_wins_when_only_two_voters_report() {
         let (_, stamps) = single_node();
         let now = Instant::now();
-        stamps.report(1, UnixMs(1_000_000), now);
-        stamps.report(2, UnixMs(9_999_999_999), now);
+        stamps.record_wall_clock(1, UnixMs(1_000_000), now);
+        stamps.record_wall_clock(2, UnixMs(9_999_999_999), now);
         assert_eq!(stamps.median(&voters(&[1, 2, 3])), Some(UnixMs(1_000_000)));
     }
 
@@ -645,20 +643,28 @@ mod tests {
         let applied = UnixMs(5_000);
 
         stamps.set_leader_since(Some(now));
-        stamps.report(1, UnixMs(6_000), now);
-        assert_eq!(stamps.stamp(&three, applied, now), None);
+        stamps.record_wall_clock(1, UnixMs(6_000), now);
+        assert_eq!(stamps.next_timestamp(&three, applied, now), None);
 
         let later = now + CLOCK_REPORTS_TIMEOUT;
-        assert_eq!(stamps.stamp(&three, UnixMs(0), later), None, "no time is known at all");
-        assert_eq!(stamps.stamp(&three, applied, later), Some(applied), "the last time is reused");
+        assert_eq!(
+            stamps.next_timestamp(&three, UnixMs(0), later),
+            None,
+            "no time is known at all"
+        );
+        assert_eq!(
+            stamps.next_timestamp(&three, applied, later),
+            Some(applied),
+            "the last time is reused"
+        );
 
-        stamps.report(2, UnixMs(6_000), later);
-        assert_eq!(stamps.stamp(&three, applied, later), Some(UnixMs(6_000)));
+        stamps.record_wall_clock(2, UnixMs(6_000), later);
+        assert_eq!(stamps.next_timestamp(&three, applied, later), Some(UnixMs(6_000)));
 
         // The node no longer leads, and its reports are old.
         stamps.set_leader_since(None);
         elapsed.0.fetch_add(10_000, Ordering::AcqRel);
-        assert_eq!(stamps.stamp(&three, applied, later), None);
+        assert_eq!(stamps.next_timestamp(&three, applied, later), None);
     }
 
     #[test]
@@ -667,16 +673,16 @@ mod tests {
         let now = Instant::now();
         let joint = vec![[1, 2, 3].into_iter().collect(), [3, 4, 5].into_iter().collect()];
         for node in [1, 2, 3] {
-            stamps.report(node, UnixMs(7), now);
+            stamps.record_wall_clock(node, UnixMs(7), now);
         }
         assert_eq!(stamps.median(&joint), None);
 
-        stamps.report(4, UnixMs(7), now);
+        stamps.record_wall_clock(4, UnixMs(7), now);
         assert_eq!(stamps.median(&joint), Some(UnixMs(7)));
     }
 
     #[test]
-    fn lease_time_starts_at_zero_and_loses_no_fraction() {
+    fn lease_advance_starts_at_zero_and_carries_over_sub_millisecond_remainders() {
         let (_, stamps) = single_node();
         let start = Instant::now();
         assert_eq!(stamps.lease_advance(start), DurationMs(0));

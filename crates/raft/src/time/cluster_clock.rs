@@ -46,10 +46,15 @@ impl ClusterClock {
 
     /// Creates a clock after the whole cluster was down. It starts at the wall time, or at the
     /// timestamp of the last applied entry if that is later.
-    pub(crate) fn from_wall_time(wall_time: UnixMs, last_stamp: UnixMs, uptime: Duration) -> Self {
-        let behind = wall_time.plus(WALL_CLOCK_LAG_MAX) < last_stamp;
-        let correction_deadline = behind.then_some(uptime + STARTUP_CORRECTION_WINDOW);
-        Self { time: wall_time.max(last_stamp), wall_time, uptime, correction_deadline }
+    pub(crate) fn from_wall_time(
+        wall_time: UnixMs,
+        last_timestamp: UnixMs,
+        uptime: Duration,
+    ) -> Self {
+        let is_wall_time_lagging = wall_time.plus(WALL_CLOCK_LAG_MAX) < last_timestamp;
+        let correction_deadline =
+            is_wall_time_lagging.then_some(uptime + STARTUP_CORRECTION_WINDOW);
+        Self { time: wall_time.max(last_timestamp), wall_time, uptime, correction_deadline }
     }
 
     /// Returns the cluster time at the given uptime of this node.
@@ -65,9 +70,9 @@ impl ClusterClock {
     }
 
     /// Returns the clock, set forward to `last_timestamp` if it shows an earlier time.
-    pub(crate) fn advanced_to(self, last_stamp: UnixMs, uptime: Duration) -> Self {
-        let behind = last_stamp.since(self.now(uptime));
-        Self { time: self.time.plus(behind), ..self }
+    pub(crate) fn advanced_to(self, last_timestamp: UnixMs, uptime: Duration) -> Self {
+        let lag = last_timestamp.since(self.now(uptime));
+        Self { time: self.time.plus(lag), ..self }
     }
 
     fn elapsed(&self, uptime: Duration) -> DurationMs {
@@ -104,8 +109,8 @@ impl ClusterClock {
         }
 
         // Slew towards the wall time.
-        let step = DurationMs(confirmed_elapsed.0 / SLEW_DIVISOR);
-        self.time = wall_time.clamp(self.time.minus(step), self.time.plus(step));
+        let slew_max = DurationMs(confirmed_elapsed.0 / SLEW_DIVISOR);
+        self.time = wall_time.clamp(self.time.minus(slew_max), self.time.plus(slew_max));
         self
     }
 }
@@ -120,7 +125,7 @@ mod tests {
     use super::*;
 
     const START: UnixMs = UnixMs(1_700_000_000_000);
-    const DAYS_40: i64 = 40 * 86_400_000;
+    const FORTY_DAYS_MS: i64 = 40 * 86_400_000;
 
     /// A cluster's clock, together with a simulated wall time and uptime that tests can change.
     struct TestClocks {
@@ -165,86 +170,94 @@ mod tests {
     }
 
     /// Returns the range of milliseconds that lies within 1 % of `seconds`.
-    fn about(seconds: u64) -> std::ops::RangeInclusive<u64> {
+    fn within_one_percent(seconds: u64) -> std::ops::RangeInclusive<u64> {
         seconds * 990..=seconds * 1_010
     }
 
     #[test]
     fn clock_keeps_its_rate_when_wall_clocks_jump() {
-        for jump in [DAYS_40, -DAYS_40, 3_600_000, -3_600_000] {
-            let mut world = TestClocks::new();
-            assert_eq!(world.run(10), 10_000);
-            world.shift_wall_clocks(jump);
-            assert!(about(10).contains(&world.run(10)), "while the hosts are {jump} ms off");
-            world.shift_wall_clocks(-jump);
-            assert!(about(10).contains(&world.run(10)), "after they were {jump} ms off");
+        for jump in [FORTY_DAYS_MS, -FORTY_DAYS_MS, 3_600_000, -3_600_000] {
+            let mut clocks = TestClocks::new();
+            assert_eq!(clocks.run(10), 10_000);
+            clocks.shift_wall_clocks(jump);
+            assert!(
+                within_one_percent(10).contains(&clocks.run(10)),
+                "while the hosts are {jump} ms off"
+            );
+            clocks.shift_wall_clocks(-jump);
+            assert!(
+                within_one_percent(10).contains(&clocks.run(10)),
+                "after they were {jump} ms off"
+            );
         }
     }
 
     #[test]
     fn clock_gradually_converges_to_wall_time() {
         for jump in [5_000, -5_000] {
-            let mut world = TestClocks::new();
-            world.shift_wall_clocks(jump);
-            world.run(100);
-            assert_ne!(world.ahead_ms(), 0);
-            world.run(500);
-            assert_eq!(world.ahead_ms(), 0, "after a correction by {jump} ms");
+            let mut clocks = TestClocks::new();
+            clocks.shift_wall_clocks(jump);
+            clocks.run(100);
+            assert_ne!(clocks.ahead_ms(), 0);
+            clocks.run(500);
+            assert_eq!(clocks.ahead_ms(), 0, "after a correction by {jump} ms");
         }
     }
 
     #[test]
     fn suspended_time_counts_but_uptime_jump_does_not() {
-        let mut world = TestClocks::new();
-        world.advance(Duration::from_secs(8 * 3_600));
-        assert_eq!(world.ahead_ms(), 0, "a suspension of eight hours must be counted");
+        let mut clocks = TestClocks::new();
+        clocks.advance(Duration::from_secs(8 * 3_600));
+        assert_eq!(clocks.ahead_ms(), 0, "a suspension of eight hours must be counted");
 
         // A suspension is also counted correctly if the wall clocks jump forty days ahead.
-        world.shift_wall_clocks(DAYS_40);
-        let before = world.clock.now(world.uptime);
-        world.advance(Duration::from_secs(3_600));
-        assert!(about(3_600).contains(&world.clock.now(world.uptime).since(before).0));
+        clocks.shift_wall_clocks(FORTY_DAYS_MS);
+        let before = clocks.clock.now(clocks.uptime);
+        clocks.advance(Duration::from_secs(3_600));
+        assert!(
+            within_one_percent(3_600).contains(&clocks.clock.now(clocks.uptime).since(before).0)
+        );
 
         // This node's uptime jumps by a year. The wall clocks don't confirm the jump, so it is
         // ignored.
-        let before = world.clock.now(world.uptime);
-        world.uptime += Duration::from_secs(365 * 86_400);
-        world.clock = world.clock.corrected(world.wall_time, world.uptime);
-        assert_eq!(world.clock.now(world.uptime), before);
+        let before = clocks.clock.now(clocks.uptime);
+        clocks.uptime += Duration::from_secs(365 * 86_400);
+        clocks.clock = clocks.clock.corrected(clocks.wall_time, clocks.uptime);
+        assert_eq!(clocks.clock.now(clocks.uptime), before);
     }
 
     #[test]
     fn wall_clocks_lagging_at_startup_are_accepted_once_corrected() {
         let uptime = Duration::from_secs(5);
-        let last_stamp = START;
+        let last_timestamp = START;
         // Hosts without a clock battery restart after two days, and their wall clocks show 1970.
-        let clock = ClusterClock::from_wall_time(UnixMs(7_000), last_stamp, uptime);
-        let mut world = TestClocks { clock, wall_time: UnixMs(7_000), uptime };
-        assert!(!world.clock.is_certain());
-        assert!(about(30).contains(&world.run(30)), "the clock must keep its rate");
+        let clock = ClusterClock::from_wall_time(UnixMs(7_000), last_timestamp, uptime);
+        let mut clocks = TestClocks { clock, wall_time: UnixMs(7_000), uptime };
+        assert!(!clocks.clock.is_certain());
+        assert!(within_one_percent(30).contains(&clocks.run(30)), "the clock must keep its rate");
 
         // Once the wall clocks are fixed, the cluster's clock jumps to their time.
         let correct_time = START.plus(DurationMs::from_secs(2 * 86_400));
-        world.wall_time = correct_time;
-        world.run(1);
-        assert_eq!(world.clock.now(world.uptime), correct_time.plus(DurationMs::from_secs(1)));
-        assert!(world.clock.is_certain());
+        clocks.wall_time = correct_time;
+        clocks.run(1);
+        assert_eq!(clocks.clock.now(clocks.uptime), correct_time.plus(DurationMs::from_secs(1)));
+        assert!(clocks.clock.is_certain());
 
         // The clock accepts only one such jump.
-        world.shift_wall_clocks(DAYS_40);
-        assert!(about(10).contains(&world.run(10)));
+        clocks.shift_wall_clocks(FORTY_DAYS_MS);
+        assert!(within_one_percent(10).contains(&clocks.run(10)));
     }
 
     #[test]
     fn startup_correction_window_expires() {
         let uptime = Duration::from_secs(5);
         let clock = ClusterClock::from_wall_time(UnixMs(7_000), START, uptime);
-        let mut world = TestClocks { clock, wall_time: UnixMs(7_000), uptime };
-        world.run(601);
-        assert!(world.clock.is_certain());
+        let mut clocks = TestClocks { clock, wall_time: UnixMs(7_000), uptime };
+        clocks.run(601);
+        assert!(clocks.clock.is_certain());
 
         // The wall clocks are fixed too late, so the cluster's clock doesn't jump.
-        world.wall_time = START.plus(DurationMs::from_secs(40 * 86_400));
-        assert!(about(10).contains(&world.run(10)));
+        clocks.wall_time = START.plus(DurationMs::from_secs(40 * 86_400));
+        assert!(within_one_percent(10).contains(&clocks.run(10)));
     }
 }

@@ -43,11 +43,11 @@ const STALL_HISTORY_MAX: usize = 256;
 /// Detects and records the stalls of this process.
 pub(crate) struct StallDetector {
     clock: Arc<dyn Clock>,
-    inner: Mutex<StallHistory>,
+    history: Mutex<StallHistory>,
 }
 
 struct StallHistory {
-    last: ClockSample,
+    last_sample: ClockSample,
     /// The recorded stalls, oldest first.
     stalls: VecDeque<Stall>,
 }
@@ -62,8 +62,8 @@ struct ClockSample {
 
 #[derive(Clone, Copy)]
 struct Stall {
-    began: ClockSample,
-    ended: ClockSample,
+    start: ClockSample,
+    end: ClockSample,
     /// Start of the socket drain window: the end of this stall, postponed by later stalls.
     drain_start: Instant,
 }
@@ -73,17 +73,19 @@ pub(crate) struct RecentStalls(Vec<Stall>);
 
 impl StallDetector {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        let last = ClockSample { uptime: clock.uptime(), instant: Instant::now() };
-        Self { clock, inner: Mutex::new(StallHistory { last, stalls: VecDeque::new() }) }
+        let last_sample = ClockSample { uptime: clock.uptime(), instant: Instant::now() };
+        Self { clock, history: Mutex::new(StallHistory { last_sample, stalls: VecDeque::new() }) }
     }
 
     /// Records that the process is running. Must be called at intervals well below
     /// [`STALL_THRESHOLD`]. Returns how long a stall may have delayed a request that is read now.
     pub(crate) fn poll(&self) -> DurationMs {
         let history = self.record_sample();
-        let began =
-            history.since(history.last.instant).last().map_or(history.last, |oldest| oldest.began);
-        DurationMs(millis(history.last.uptime.saturating_sub(began.uptime)))
+        let stall_start = history
+            .since(history.last_sample.instant)
+            .last()
+            .map_or(history.last_sample, |oldest| oldest.start);
+        DurationMs(millis(history.last_sample.uptime.saturating_sub(stall_start.uptime)))
     }
 
     /// Returns the stalls that may have delayed requests read at `received` or later.
@@ -94,17 +96,17 @@ impl StallDetector {
     /// Reads the clocks, and records a stall if too much time has passed since the previous sample.
     /// Returns the locked history.
     fn record_sample(&self) -> MutexGuard<'_, StallHistory> {
-        let mut history = self.inner.lock();
-        let ended = ClockSample { uptime: self.clock.uptime(), instant: Instant::now() };
-        let began = std::mem::replace(&mut history.last, ended);
-        let gap = Stall { began, ended, drain_start: ended.instant };
+        let mut history = self.history.lock();
+        let end = ClockSample { uptime: self.clock.uptime(), instant: Instant::now() };
+        let start = std::mem::replace(&mut history.last_sample, end);
+        let gap = Stall { start, end, drain_start: end.instant };
 
         if gap.length() > STALL_THRESHOLD && !Fault::UnnoticedStandstill.is_planted() {
             // This stall has interrupted the reading of sockets, so extend the open drain windows.
             for earlier in &mut history.stalls {
-                if began.instant < earlier.drained_at() {
+                if start.instant < earlier.drained_at() {
                     earlier.drain_start +=
-                        (ended.instant - began.instant).saturating_sub(DRAIN_PROGRESS_PER_STALL);
+                        (end.instant - start.instant).saturating_sub(DRAIN_PROGRESS_PER_STALL);
                 }
             }
 
@@ -121,7 +123,7 @@ impl StallDetector {
 impl StallHistory {
     /// Returns the stalls whose drain window ends after `received`, newest first.
     fn since(&self, received: Instant) -> impl Iterator<Item = &Stall> {
-        let is_recent = move |gap: &&Stall| received < gap.drain_start + SOCKET_DRAIN_WINDOW;
+        let is_recent = move |stall: &&Stall| received < stall.drain_start + SOCKET_DRAIN_WINDOW;
         // Fast path: if the newest stall is not recent, no stall is.
         let count = self.stalls.back().filter(is_recent).map_or(0, |_| STALL_HISTORY_MAX);
         self.stalls.iter().rev().take(count).filter(is_recent)
@@ -130,7 +132,7 @@ impl StallHistory {
 
 impl Stall {
     fn length(&self) -> Duration {
-        self.ended.uptime.saturating_sub(self.began.uptime)
+        self.end.uptime.saturating_sub(self.start.uptime)
     }
 
     /// Returns the time by which all requests that this stall delayed have been read. Reading them
@@ -142,8 +144,7 @@ impl Stall {
     /// Returns the part of this stall that is missing from the measured age of a request that was
     /// read at `received`.
     fn uncounted_delay(&self, received: Instant) -> Duration {
-        let counted =
-            self.ended.instant.saturating_duration_since(self.began.instant.max(received));
+        let counted = self.end.instant.saturating_duration_since(self.start.instant.max(received));
         self.length().saturating_sub(counted)
     }
 }
@@ -163,16 +164,19 @@ impl RecentStalls {
 
         // The delay is the longest single stall or the sum of the long stalls, whichever is
         // greater.
-        let delays = self.0.iter().filter(|gap| received < gap.drained_at());
-        let long_stalls = delays.clone().filter(|gap| gap.length() >= LONG_STALL_THRESHOLD);
-        let sum: Duration = long_stalls.map(|gap| gap.uncounted_delay(received)).sum();
-        let longest = delays.max_by_key(|gap| gap.uncounted_delay(received));
+        let relevant_stalls = self.0.iter().filter(|stall| received < stall.drained_at());
+        let long_stalls =
+            relevant_stalls.clone().filter(|stall| stall.length() >= LONG_STALL_THRESHOLD);
+        let long_stalls_total: Duration =
+            long_stalls.map(|stall| stall.uncounted_delay(received)).sum();
+        let longest = relevant_stalls.max_by_key(|stall| stall.uncounted_delay(received));
         let Some(longest) = longest.filter(|_| !Fault::LateWrite.is_planted()) else {
             return Ok(deadline);
         };
 
         let retry_after = longest.drained_at().saturating_duration_since(now);
-        let shortened = deadline.checked_sub(longest.uncounted_delay(received).max(sum));
+        let shortened =
+            deadline.checked_sub(longest.uncounted_delay(received).max(long_stalls_total));
         shortened
             .filter(|propose_by| *propose_by > now)
             .ok_or(ProposeError::NotProposed { retry_after })
@@ -204,7 +208,7 @@ mod tests {
         }
     }
 
-    fn start() -> (Arc<TestClock>, StallDetector) {
+    fn new_detector() -> (Arc<TestClock>, StallDetector) {
         let clock = Arc::new(TestClock { began: Instant::now(), suspended_for: Mutex::default() });
         (Arc::clone(&clock), StallDetector::new(clock))
     }
@@ -230,16 +234,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stall_shortens_deadlines_of_writes_read_after_it() {
-        let (_, stalls) = start();
+        let (_, stalls) = new_detector();
         advance(SECOND * 8).await;
-        let woke = Instant::now();
-        assert_eq!(remaining_time(&stalls, woke, SECOND * 5), None);
-        assert_eq!(remaining_time(&stalls, woke, SECOND * 10), Some(SECOND * 2));
+        let resumed_at = Instant::now();
+        assert_eq!(remaining_time(&stalls, resumed_at, SECOND * 5), None);
+        assert_eq!(remaining_time(&stalls, resumed_at, SECOND * 10), Some(SECOND * 2));
 
         // Two seconds later, the delayed write has run out of time. New writes are unaffected.
         run_for(&stalls, 20).await;
         assert_eq!(
-            remaining_time(&stalls, woke, SECOND * 10),
+            remaining_time(&stalls, resumed_at, SECOND * 10),
             None,
             "the stall and the time in the queue together use up the timeout"
         );
@@ -249,7 +253,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn consecutive_long_stalls_are_added_up() {
         for seconds in [&[6, 3][..], &[3, 3], &[2, 2, 2]] {
-            let (_, stalls) = start();
+            let (_, stalls) = new_detector();
             for length in seconds {
                 advance(SECOND * *length).await;
                 stalls.poll();
@@ -266,8 +270,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_queued_write_is_charged_once_for_a_pause_or_a_suspension() {
-        let (clock, stalls) = start();
+    async fn pause_or_suspension_counts_once_against_a_queued_writes_deadline() {
+        let (clock, stalls) = new_detector();
         let received = Instant::now();
         advance(SECOND * 3).await;
         assert_eq!(remaining_time(&stalls, received, SECOND * 5), Some(SECOND * 2));
@@ -278,7 +282,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn short_stalls_are_not_added_up() {
-        let (_, stalls) = start();
+        let (_, stalls) = new_detector();
         for _ in 0..2 * STALL_HISTORY_MAX {
             advance(SECOND / 2).await;
             assert_eq!(remaining_time(&stalls, Instant::now(), SECOND), Some(SECOND / 2));

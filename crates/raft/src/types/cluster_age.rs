@@ -34,7 +34,7 @@ impl ClusterAge {
     pub(crate) fn new(cluster: ClusterId, base: u64) -> Self {
         let created = match base {
             0 => formed_at(cluster),
-            restored => Some(UnixMs(restored / 1_000)),
+            restored_at_micros => Some(UnixMs(restored_at_micros / 1_000)),
         };
         Self { created, cluster }
     }
@@ -48,8 +48,8 @@ impl ClusterAge {
 
 /// Returns the time in a cluster's id, if it contains one.
 pub(crate) fn formed_at(cluster: ClusterId) -> Option<UnixMs> {
-    let formed = cluster.0[TIME_BYTES].try_into().ok().map(u64::from_be_bytes);
-    formed.filter(|ms| *ms < TIME_MS_MAX).map(UnixMs)
+    let timestamp_ms = cluster.0[TIME_BYTES].try_into().ok().map(u64::from_be_bytes);
+    timestamp_ms.filter(|ms| *ms < TIME_MS_MAX).map(UnixMs)
 }
 
 /// Embeds the creation time in the id of a new cluster.

@@ -72,7 +72,7 @@ impl FromStr for CommandId {
             return Err(ParseCommandIdError);
         };
 
-        let parsed = || {
+        let parse_parts = || {
             Some(Self {
                 index: index.parse().ok()?,
                 place: place.parse().ok()?,
@@ -81,7 +81,7 @@ impl FromStr for CommandId {
                 checksum: u32::from_str_radix(checksum, 16).ok()?,
             })
         };
-        parsed().ok_or(ParseCommandIdError)
+        parse_parts().ok_or(ParseCommandIdError)
     }
 }
 
@@ -98,8 +98,11 @@ impl FromStr for CommandToSkip {
     type Err = ParseCommandIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseCommandIdError> {
-        let forced = text.trim().strip_suffix(":force");
-        Ok(Self { id: forced.unwrap_or(text).parse()?, is_forced: forced.is_some() })
+        let without_suffix = text.trim().strip_suffix(":force");
+        Ok(Self {
+            id: without_suffix.unwrap_or(text).parse()?,
+            is_forced: without_suffix.is_some(),
+        })
     }
 }
 
@@ -169,10 +172,10 @@ mod tests {
             let after = &text[index + 1..];
 
             // Replace the character at `index`, insert one before it, or (in the loop) delete it.
-            let typed = "0123456789abcdef-"
+            let typos = "0123456789abcdef-"
                 .chars()
                 .flat_map(|c| [format!("{before}{c}{after}"), format!("{before}{c}{from}")]);
-            for typo in typed.chain([format!("{before}{after}")]) {
+            for typo in typos.chain([format!("{before}{after}")]) {
                 let other = typo.parse::<CommandId>().ok().filter(|other| *other != id);
                 assert!(other.is_none_or(|other| !other.belongs_to(CLUSTER)), "{typo}");
             }

@@ -14,7 +14,7 @@ const BOUNDS_MICROS: [u64; 16] = [
 #[derive(Debug, Default)]
 pub struct DurationHistogram {
     buckets: [AtomicU64; BOUNDS_MICROS.len() + 1],
-    micros: AtomicU64,
+    sum_micros: AtomicU64,
 }
 
 impl DurationHistogram {
@@ -23,7 +23,7 @@ impl DurationHistogram {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_MICROS.partition_point(|bound| *bound < micros);
         self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
-        self.micros.fetch_add(micros, Ordering::Relaxed);
+        self.sum_micros.fetch_add(micros, Ordering::Relaxed);
     }
 
     /// Returns each bucket's upper bound and cumulative count.
@@ -44,7 +44,7 @@ impl DurationHistogram {
     /// Returns the sum of the recorded durations.
     #[must_use]
     pub fn sum(&self) -> Duration {
-        Duration::from_micros(self.micros.load(Ordering::Relaxed))
+        Duration::from_micros(self.sum_micros.load(Ordering::Relaxed))
     }
 }
 

@@ -43,8 +43,9 @@ impl ApplySpeed {
 
     /// Returns a batch size small enough not to delay other tenants for long.
     pub(crate) fn shared_batch_commands(&self) -> usize {
-        let fitting = SHARED_BATCH_TIME.as_nanos() / self.time_for(1).as_nanos().max(1);
-        (fitting as usize).clamp(2 * SAMPLE_COMMANDS_MIN, BATCH_COMMANDS_MAX)
+        let commands_in_target_time =
+            SHARED_BATCH_TIME.as_nanos() / self.time_for(1).as_nanos().max(1);
+        (commands_in_target_time as usize).clamp(2 * SAMPLE_COMMANDS_MIN, BATCH_COMMANDS_MAX)
     }
 }
 

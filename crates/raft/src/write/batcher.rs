@@ -50,7 +50,7 @@ use crate::types::{Applied, Callback, LogId, Proposal, TypeConfig};
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
 /// Interval at which an idle leader proposes an empty entry.
-const PULSE_INTERVAL: Duration = Duration::from_millis(outages::IDLE_ENTRY_INTERVAL.0);
+const IDLE_ENTRY_INTERVAL: Duration = Duration::from_millis(outages::IDLE_ENTRY_INTERVAL.0);
 /// Interval at which the batcher rechecks deadlines and tenants' work debts while commands are
 /// pending.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -105,15 +105,15 @@ impl OpenBatches {
     /// Removes and returns the proposed commands whose deadline has passed.
     fn take_expired(&self, now: Instant) -> Vec<PendingCommand> {
         let is_late = |batch: &&Arc<Batch>| batch.earliest_deadline <= now;
-        let late: Vec<_> = self.open.lock().values().filter(is_late).cloned().collect();
+        let late_batches: Vec<_> = self.open.lock().values().filter(is_late).cloned().collect();
 
-        let mut out = Vec::new();
-        for batch in late {
+        let mut expired = Vec::new();
+        for batch in late_batches {
             for slot in batch.pending.lock().iter_mut() {
-                out.extend(slot.take_if(|pending| pending.deadline <= now));
+                expired.extend(slot.take_if(|pending| pending.deadline <= now));
             }
         }
-        out
+        expired
     }
 }
 
@@ -130,9 +130,9 @@ impl Completion {
     fn complete(mut self, result: ClientWriteResult<TypeConfig>) {
         self.is_completed = true;
         match result {
-            Ok(written) => {
-                self.writes.replica.stages().commit.add(self.proposed_at.elapsed());
-                self.reply(written.data);
+            Ok(response) => {
+                self.writes.replica.stage_latencies().commit.add(self.proposed_at.elapsed());
+                self.reply(response.data);
             }
             Err(ClientWriteError::ForwardToLeader(_)) => {
                 self.writes.requeue_rejected(self.take_remaining())
@@ -164,12 +164,12 @@ impl Completion {
 
     /// Charges tenants for the actual work of the commands that were costly, or were expected to
     /// be. Only the first `applied_count` commands of the batch were applied.
-    fn settle_work(&self, applied: usize, costly: &[(usize, Work)]) {
+    fn settle_work(&self, applied_count: usize, costly: &[(usize, Work)]) {
         let mut costly = costly.iter().peekable();
         for (offset, ticket) in self.batch.tickets.iter().enumerate() {
             let work = costly.next_if(|(index, _)| *index == offset).map(|(_, work)| *work);
             if work.is_some() || ticket.is_prepaid() {
-                let work = (offset < applied).then(|| work.unwrap_or_default());
+                let work = (offset < applied_count).then(|| work.unwrap_or_default());
                 self.writes.queue.settle(ticket, work);
             }
         }
@@ -207,26 +207,26 @@ struct BatcherState {
     /// The earliest time at which a batch may start while [`BATCHES_MIN`] are already in flight.
     next_extra_batch_at: Option<Instant>,
     /// The time at which this leader proposes an empty entry, unless a batch starts earlier.
-    pulse_at: Option<Instant>,
+    next_idle_entry_at: Option<Instant>,
     /// The stream on which this follower forwards commands to the current leader.
     link: Option<LeaderLink>,
     /// Streams to former leaders with outstanding replies, and when each leader was replaced.
-    draining: Vec<(Instant, LeaderLink)>,
+    draining_links: Vec<(Instant, LeaderLink)>,
 }
 
 impl BatcherState {
     fn links(&self) -> impl Iterator<Item = &LeaderLink> {
-        self.link.iter().chain(self.draining.iter().map(|(_, link)| link))
+        self.link.iter().chain(self.draining_links.iter().map(|(_, link)| link))
     }
 
     /// Keeps the stream to the old leader open briefly for outstanding replies. Commands that get
     /// no reply are then sent to the new leader.
     fn retire_link(&mut self) {
-        self.draining.extend(self.link.take().map(|link| (Instant::now(), link)));
+        self.draining_links.extend(self.link.take().map(|link| (Instant::now(), link)));
     }
 
     fn prune_draining_links(&mut self, timeout: Duration) {
-        self.draining.retain(|(since, link)| !link.is_idle() && since.elapsed() < timeout);
+        self.draining_links.retain(|(since, link)| !link.is_idle() && since.elapsed() < timeout);
     }
 }
 
@@ -239,7 +239,7 @@ impl Writes {
         loop {
             self.fail_expired(&batcher);
             let current = leadership.borrow_and_update().clone();
-            self.step(&mut batcher, &current).await;
+            self.process_queue(&mut batcher, &current).await;
             if matches!(*health.borrow_and_update(), Health::Failed(_) | Health::Removed(_)) {
                 self.fail_queued();
             }
@@ -251,8 +251,9 @@ impl Writes {
 
             // An idle batcher has no deadlines to check, and needs a timer only for its next empty
             // entry.
-            let next_check = self.next_check(&batcher);
-            let wake_at = if self.is_idle(&batcher) { batcher.pulse_at } else { Some(next_check) };
+            let next_check = self.next_wakeup(&batcher);
+            let wake_at =
+                if self.is_idle(&batcher) { batcher.next_idle_entry_at } else { Some(next_check) };
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
@@ -265,11 +266,11 @@ impl Writes {
     }
 
     /// Proposes or forwards the queued commands, depending on this node's role.
-    async fn step(self: &Arc<Self>, batcher: &mut BatcherState, leadership: &Leadership) {
+    async fn process_queue(self: &Arc<Self>, batcher: &mut BatcherState, leadership: &Leadership) {
         batcher.prune_draining_links(self.replica.config().timers.heartbeat);
         if !leadership.is_leader() && batcher.leader_term.take().is_some() {
             self.replica.stamps().set_leader_since(None);
-            batcher.pulse_at = None;
+            batcher.next_idle_entry_at = None;
         }
 
         match &leadership.role {
@@ -281,7 +282,7 @@ impl Writes {
                     batcher.leader_term = Some(leadership.term);
                 }
                 self.propose_queued(batcher).await;
-                self.pulse(batcher).await;
+                self.propose_idle_entry(batcher).await;
             }
             Role::Follower { leader, member } => {
                 self.reject_forwarded();
@@ -314,7 +315,7 @@ impl Writes {
     }
 
     /// Returns the next wakeup time: when a batch may start, at most one check interval from now.
-    fn next_check(&self, batcher: &BatcherState) -> Instant {
+    fn next_wakeup(&self, batcher: &BatcherState) -> Instant {
         let now = Instant::now();
         let (queued, has_full_batch) = self.queue.backlog();
         let may_start =
@@ -337,10 +338,10 @@ impl Writes {
     /// helps if the network is the bottleneck. If committed entries are waiting to be applied, it
     /// would just delay later revocations.
     fn can_start_extra_batch(&self, batcher: &BatcherState) -> bool {
-        let committed =
+        let committed_index =
             self.replica.raft().metrics().borrow_watched().local_committed.map(|id| id.index());
         batcher.next_extra_batch_at.is_none_or(|at| at <= Instant::now())
-            && committed.unwrap_or_default() <= self.replica.applied_index() + 1
+            && committed_index.unwrap_or_default() <= self.replica.applied_index() + 1
     }
 
     /// Proposes batches from the queue until it is empty, or no further batch may start.
@@ -361,7 +362,7 @@ impl Writes {
             let now = Instant::now();
             // There is no timestamp until a majority has reported its clocks. The voters report as
             // soon as they know this leader, and their reports wake the batcher.
-            let Some(stamp) = self.replica.stamp(now) else { return };
+            let Some(timestamp) = self.replica.leader_timestamp(now) else { return };
 
             let (batch, shed) = self.queue.take_paced(now, || self.replica.state().is_backlogged());
             self.fail_all(shed, ProposeError::Overloaded { retry_after: SHED_RETRY_DELAY });
@@ -375,8 +376,8 @@ impl Writes {
                 // Space the batches out, so that an apply backlog is detected in time.
                 let apply_time = self.queue.speed.time_for(batch.len());
                 batcher.next_extra_batch_at = Some(now + apply_time.max(window.interval));
-                batcher.pulse_at = Some(now + PULSE_INTERVAL);
-                self.propose_batch(batch, stamp).await;
+                batcher.next_idle_entry_at = Some(now + IDLE_ENTRY_INTERVAL);
+                self.propose_batch(batch, timestamp).await;
             }
         }
     }
@@ -384,12 +385,12 @@ impl Writes {
     /// Proposes an empty entry if this leader is idle, because the state machine treats a time gap
     /// between entries as an [outage](outages). No setting may turn this off: outages extend the
     /// grace of spent tokens, so idle time would keep stolen tokens usable.
-    async fn pulse(self: &Arc<Self>, batcher: &mut BatcherState) {
+    async fn propose_idle_entry(self: &Arc<Self>, batcher: &mut BatcherState) {
         let now = Instant::now();
-        if now < *batcher.pulse_at.get_or_insert(now + PULSE_INTERVAL) {
+        if now < *batcher.next_idle_entry_at.get_or_insert(now + IDLE_ENTRY_INTERVAL) {
             return;
         }
-        batcher.pulse_at = Some(now + PULSE_INTERVAL);
+        batcher.next_idle_entry_at = Some(now + IDLE_ENTRY_INTERVAL);
 
         let is_needed = self.replica.progress().levels.in_force() >= Level::OF_INTERRUPTED_GRACE
             && !Fault::MissingPulse.is_planted();
@@ -398,12 +399,12 @@ impl Writes {
         let is_serving = self.open_batches.is_empty()
             && self.replica.leads_and_serves()
             && self.replica.health() != Health::Stopping
-            && self.space.full_disk_node().is_none();
+            && self.disk_space.full_disk_node().is_none();
         if is_needed
             && is_serving
-            && let Some(stamp) = self.replica.stamp(now)
+            && let Some(timestamp) = self.replica.leader_timestamp(now)
         {
-            self.propose_batch(Vec::new(), stamp).await;
+            self.propose_batch(Vec::new(), timestamp).await;
         }
     }
 
@@ -422,13 +423,13 @@ impl Writes {
             commands: batch.iter().map(|pending| Arc::clone(&pending.command)).collect(),
         });
 
-        self.batches.fetch_add(1, Ordering::Relaxed);
-        self.commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        self.proposed_batches.fetch_add(1, Ordering::Relaxed);
+        self.proposed_commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
         self.queue.in_flight.fetch_add(1, Ordering::AcqRel);
 
         let (batch_id, batch) = self.open_batches.start(batch);
         let mut proposal = Proposal::from(entry);
-        if self.replica.promises().have_listeners() {
+        if self.replica.promises().has_subscribers() {
             let batch = Arc::clone(&batch);
             proposal.appended = Some(Arc::new(move |entry| batch.report_locations(entry)));
         }
@@ -451,13 +452,13 @@ impl Writes {
     /// Fails the commands that no longer fit because a disk filled up after they were queued.
     /// Returns the remaining commands.
     fn filter_by_disk_space(&self, batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
-        if self.space.full_disk_node().is_none() {
+        if self.disk_space.full_disk_node().is_none() {
             return batch;
         }
 
         let mut accepted = Vec::with_capacity(batch.len());
         for pending in batch {
-            match self.space.disk_full_error(&pending) {
+            match self.disk_space.disk_full_error(&pending) {
                 Some(error) => self.reply(pending, Err(error)),
                 None => accepted.push(pending),
             }

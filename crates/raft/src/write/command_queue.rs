@@ -74,7 +74,7 @@ pub(crate) struct PendingCommand {
     /// Whether an earlier attempt to propose or forward the command had an unknown outcome.
     pub(crate) in_doubt: bool,
     /// The estimated work that was charged to the tenant when the command joined a batch.
-    pub(crate) prepaid: Work,
+    pub(crate) prepaid_work: Work,
 }
 
 impl PendingCommand {
@@ -91,7 +91,7 @@ impl PendingCommand {
         let caller = sink.caller();
         let group = None;
         let in_doubt = false;
-        let prepaid = Work::NONE;
+        let prepaid_work = Work::NONE;
 
         Self {
             command,
@@ -108,7 +108,7 @@ impl PendingCommand {
             caller,
             group,
             in_doubt,
-            prepaid,
+            prepaid_work,
         }
     }
 
@@ -196,11 +196,11 @@ struct Queue {
     /// For each pending rotation, the group of duplicates that wait for its result.
     groups: HashMap<RotationKey, Vec<PendingCommand>>,
     /// Total number of duplicate rotations in `groups`. `grouped_bytes` is their total size.
-    grouped: usize,
+    grouped_count: usize,
     grouped_bytes: usize,
     /// A lower bound for the deadlines of all waiting commands, which avoids needless scans.
     earliest_deadline: Option<Instant>,
-    closed: bool,
+    is_closed: bool,
     /// Capacity in bytes. Defaults to [`QUEUE_BYTES_MAX`].
     bytes_max: Option<usize>,
 }
@@ -243,7 +243,7 @@ impl CommandQueue {
             let bytes = pending.bytes;
             if let Some(group) = queue.groups.get_mut(&key) {
                 group.push(pending);
-                queue.grouped += 1;
+                queue.grouped_count += 1;
                 queue.grouped_bytes += bytes;
                 return;
             }
@@ -254,11 +254,11 @@ impl CommandQueue {
 
         // Read `in_flight` while holding the lock. If a batch completes after this read, its
         // completion wakes the batcher, so no wakeup is lost.
-        let wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN
+        let should_wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN
             || queue.has_full_batch()
             || self.is_quorum_distant.load(Ordering::Relaxed);
         drop(queue);
-        if wake {
+        if should_wake {
             self.wakeup.notify_one();
         }
     }
@@ -287,9 +287,9 @@ impl CommandQueue {
     pub(crate) fn take_paced(
         &self,
         now: Instant,
-        is_crowded: impl FnOnce() -> bool,
+        is_state_backlogged: impl FnOnce() -> bool,
     ) -> (Vec<PendingCommand>, Vec<PendingCommand>) {
-        self.queue.lock().lanes.take_paced(now, &self.speed, is_crowded)
+        self.queue.lock().lanes.take_paced(now, &self.speed, is_state_backlogged)
     }
 
     /// Charges the tenant for the actual work of a command instead of the estimate. `work` is
@@ -313,7 +313,7 @@ impl CommandQueue {
     pub(crate) fn take_group(&self, key: &RotationKey) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         let group = queue.groups.remove(key).unwrap_or_default();
-        queue.grouped -= group.len();
+        queue.grouped_count -= group.len();
         queue.grouped_bytes -= total_bytes(&group);
         group
     }
@@ -331,17 +331,17 @@ impl CommandQueue {
 
         // Remove the expired duplicates, too, and recount those that remain.
         let mut earliest_deadline = queue.earliest_deadline;
-        let mut grouped = 0;
+        let mut grouped_count = 0;
         let mut grouped_bytes = 0;
         for group in queue.groups.values_mut() {
             removed.extend(group.extract_if(.., |pending| pending.deadline <= now));
-            grouped += group.len();
+            grouped_count += group.len();
             grouped_bytes += total_bytes(group);
             earliest_deadline =
                 group.iter().map(|pending| pending.deadline).chain(earliest_deadline).min();
         }
 
-        queue.grouped = grouped;
+        queue.grouped_count = grouped_count;
         queue.grouped_bytes = grouped_bytes;
         queue.earliest_deadline = earliest_deadline;
         removed
@@ -355,11 +355,11 @@ impl CommandQueue {
     /// Closes the queue to new commands, and returns all that wait.
     pub(crate) fn close(&self) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
-        queue.closed = true;
+        queue.is_closed = true;
         // Drain the groups first, so that `drain_where` requeues none of their rotations.
         let mut removed: Vec<PendingCommand> =
             queue.groups.drain().flat_map(|(_, group)| group).collect();
-        queue.grouped = 0;
+        queue.grouped_count = 0;
         queue.grouped_bytes = 0;
         removed.extend(queue.drain_where(|_| true));
         removed
@@ -373,7 +373,7 @@ impl Queue {
         pending: &PendingCommand,
         rotation_key: Option<&RotationKey>,
     ) -> Result<(), ProposeError> {
-        if self.closed {
+        if self.is_closed {
             return Err(ProposeError::Shutdown);
         }
         if pending.bytes > COMMAND_BYTES_MAX {
@@ -384,7 +384,7 @@ impl Queue {
 
         let bytes_max = self.bytes_max.unwrap_or(QUEUE_BYTES_MAX);
         let is_full = |factor| {
-            self.lanes.len + self.grouped >= QUEUE_COMMANDS_MAX * factor
+            self.lanes.len + self.grouped_count >= QUEUE_COMMANDS_MAX * factor
                 || self.lanes.bytes + self.grouped_bytes >= bytes_max * factor
         };
         // A duplicate rotation joins no lane, so it has no fair share.
@@ -453,7 +453,7 @@ impl Queue {
             }
 
             let mut replacement = orphans.remove(0);
-            self.grouped -= 1;
+            self.grouped_count -= 1;
             self.grouped_bytes -= replacement.bytes;
             replacement.group = Some(key.clone());
             self.groups.insert(key, orphans);
@@ -575,7 +575,7 @@ mod tests {
     /// Returns a queue with three rotations of the tenant "loud", whose previous rotation has used
     /// a whole budget. `previous_tenant` was active before: if it is another tenant, the cluster
     /// counts as shared and "loud" is in debt.
-    fn after_costly_rotation(previous_tenant: &str) -> CommandQueue {
+    fn queue_after_costly_rotation(previous_tenant: &str) -> CommandQueue {
         let queue = CommandQueue::default();
         queue.push(pending_command(revocation(previous_tenant), 0, LONG_TIMEOUT), true);
         queue.take(1, usize::MAX);
@@ -592,7 +592,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn costly_commands_go_last_and_wait_until_debt_is_repaid() {
-        let queue = after_costly_rotation("quiet");
+        let queue = queue_after_costly_rotation("quiet");
         let now = Instant::now();
         queue.push(pending_command(rotation("quiet", 7), 7, LONG_TIMEOUT), true);
         queue.push(pending_command(revocation("loud"), 8, LONG_TIMEOUT), true);
@@ -610,29 +610,29 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn heavy_command_limits_tenant_to_one_costly_batch_in_flight() {
-        let queue = after_costly_rotation("quiet");
+        let queue = queue_after_costly_rotation("quiet");
         queue.take(3, usize::MAX);
-        let large = |tag| PendingCommand {
+        let large_command = |tag| PendingCommand {
             bytes: 8_192,
             caller: 2,
             ..pending_command(rotation("loud", 0), tag, LONG_TIMEOUT)
         };
-        let next = async |tag| {
-            queue.push(large(tag), false);
+        let push_and_take = async |tag| {
+            queue.push(large_command(tag), false);
             tokio::time::advance(Duration::from_millis(400)).await;
             queue.take_paced(Instant::now(), || false).0
         };
 
         // The second command has to wait until the work of the first is settled.
-        let first = next(1).await;
-        assert_eq!((tags(&first), tags(&next(2).await)), (vec![1], vec![]));
+        let first = push_and_take(1).await;
+        assert_eq!((tags(&first), tags(&push_and_take(2).await)), (vec![1], vec![]));
         queue.settle(&WorkTicket::new(&first[0]), Some(Work::NONE));
-        assert_eq!(tags(&next(3).await), [2, 3]);
+        assert_eq!(tags(&push_and_take(3).await), [2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn sole_tenant_is_not_throttled() {
-        let queue = after_costly_rotation("loud");
+        let queue = queue_after_costly_rotation("loud");
         for tag in 0..3 {
             assert_eq!(tags(&queue.take_paced(Instant::now(), || false).0), [tag]);
         }
@@ -640,7 +640,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn throttling_ends_when_commands_become_cheap() {
-        let queue = after_costly_rotation("quiet");
+        let queue = queue_after_costly_rotation("quiet");
         tokio::time::advance(Duration::from_secs(1)).await;
         for tag in 3..100 {
             queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
@@ -659,7 +659,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn costly_commands_are_shed_before_their_deadline() {
-        let queue = after_costly_rotation("quiet");
+        let queue = queue_after_costly_rotation("quiet");
         // Four fifths of the timeout have passed, and commands are shed after three quarters.
         let (batch, shed) =
             queue.take_paced(Instant::now() + LONG_TIMEOUT - LONG_TIMEOUT / 5, || false);
@@ -803,10 +803,10 @@ mod tests {
             rotate.seal = vec![0; limits::SEAL_BYTES_MAX].into();
         }
 
-        let fit = QUEUE_BYTES_MAX as u64 / limits::SEAL_BYTES_MAX as u64;
+        let commands_that_fit = QUEUE_BYTES_MAX as u64 / limits::SEAL_BYTES_MAX as u64;
         // The second round shows that taking a group frees its bytes.
         for round in 0..2 {
-            for tag in 0..=fit {
+            for tag in 0..=commands_that_fit {
                 let mut next = pending_command(large.clone(), tag, LONG_TIMEOUT);
                 next.sink = replies.clone();
                 queue.push(next, true);
@@ -815,17 +815,20 @@ mod tests {
 
             let first = queue.take(2, usize::MAX).remove(0);
             let duplicates = queue.take_group(first.group.as_ref().unwrap());
-            assert!(duplicates.len() as u64 > fit / 2, "{round}: capacity was not freed");
+            assert!(
+                duplicates.len() as u64 > commands_that_fit / 2,
+                "{round}: capacity was not freed"
+            );
         }
     }
 
     #[tokio::test]
     async fn queue_time_is_added_to_request_age_once() {
         let mut request = pending_command(rotation("a", 1), 0, LONG_TIMEOUT);
-        let taken = request.age_updated_at;
-        request.update_age(taken + Duration::from_micros(1_500));
-        request.update_age(taken + Duration::from_micros(3_000));
-        request.update_age(taken + Duration::from_micros(3_100));
+        let queued_at = request.age_updated_at;
+        request.update_age(queued_at + Duration::from_micros(1_500));
+        request.update_age(queued_at + Duration::from_micros(3_000));
+        request.update_age(queued_at + Duration::from_micros(3_100));
         assert_eq!(request.command.request.unwrap().age, DurationMs(3));
     }
 
@@ -845,13 +848,13 @@ mod tests {
             Ok(Reply { position, at, outcome: Err(refusal) })
         };
 
-        let late = |sent| Err(ProposeError::DeadlineExceeded { sent });
-        let limited = refused(Refusal::RateLimited { retry_after: DurationMs(1) });
-        let settled = refused(Refusal::NotFound);
+        let deadline_exceeded = |sent| Err(ProposeError::DeadlineExceeded { sent });
+        let rate_limited = refused(Refusal::RateLimited { retry_after: DurationMs(1) });
+        let final_refusal = refused(Refusal::NotFound);
 
-        assert_eq!(delivered_result(true, late(false)), late(true));
-        assert_eq!(delivered_result(true, settled.clone()), settled);
-        for transient in [limited, Err(ProposeError::Shutdown)] {
+        assert_eq!(delivered_result(true, deadline_exceeded(false)), deadline_exceeded(true));
+        assert_eq!(delivered_result(true, final_refusal.clone()), final_refusal);
+        for transient in [rate_limited, Err(ProposeError::Shutdown)] {
             assert_eq!(delivered_result(false, transient.clone()), transient);
             assert!(matches!(delivered_result(true, transient), Err(ProposeError::Unknown { .. })));
         }

@@ -50,7 +50,7 @@ pub(crate) struct DiskSpace {
     /// Whether the disk lacks the space for the next segment of this node's log.
     log_full: watch::Sender<bool>,
     /// Free bytes on this node's disk at the last check; `u64::MAX` if unknown.
-    free: AtomicU64,
+    free_bytes: AtomicU64,
     /// Whether this node's disk is full, even after the log was purged.
     full: AtomicBool,
     /// The id of a voter whose full disk prevents a quorum for writes, or 0 if there is none.
@@ -60,10 +60,10 @@ pub(crate) struct DiskSpace {
 impl DiskSpace {
     /// Creates the tracker. `log_full` is the channel that [`watch_log`] returns.
     pub(crate) fn new(replica: &Arc<Replica>, log_full: watch::Sender<bool>) -> Arc<Self> {
-        let free = u64::MAX.into();
+        let free_bytes = u64::MAX.into();
         let full = false.into();
         let blocking_voter = 0.into();
-        Arc::new(Self { replica: Arc::clone(replica), log_full, free, full, blocking_voter })
+        Arc::new(Self { replica: Arc::clone(replica), log_full, free_bytes, full, blocking_voter })
     }
 
     /// Returns a receiver whose value is true while the log is out of disk space.
@@ -73,7 +73,7 @@ impl DiskSpace {
 
     /// Returns the free bytes on this node's disk, or `None` if they are unknown.
     pub(crate) fn free(&self) -> Option<u64> {
-        Some(self.free.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
+        Some(self.free_bytes.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
     }
 
     /// Whether this node's disk is full, even after the log was purged.
@@ -84,10 +84,11 @@ impl DiskSpace {
     /// Records the members' recent reports on whether their disks are full.
     pub(crate) fn record_reports(
         &self,
-        full: &BTreeMap<NodeId, bool>,
+        is_full_by_node: &BTreeMap<NodeId, bool>,
         configs: &[BTreeSet<NodeId>],
     ) {
-        let blocking_voter = configs.iter().find_map(|config| find_blocking_voter(config, full));
+        let blocking_voter =
+            configs.iter().find_map(|config| find_blocking_voter(config, is_full_by_node));
         self.blocking_voter.store(blocking_voter.unwrap_or(0), Ordering::Release);
     }
 
@@ -99,9 +100,9 @@ impl DiskSpace {
     /// memory until it stops applying entries.
     pub(super) fn disk_full_error(&self, pending: &PendingCommand) -> Option<ProposeError> {
         let node = self.full_disk_node().filter(|_| self.replica.leads())?;
-        let refused =
+        let must_refuse =
             !is_urgent(&pending.command) || !self.replica.log().has_capacity(pending.bytes);
-        refused.then_some(ProposeError::DiskFull { node })
+        must_refuse.then_some(ProposeError::DiskFull { node })
     }
 
     /// Whether this node lacks the disk space to extend its log.
@@ -124,7 +125,7 @@ impl DiskSpace {
         // Unknown free space counts as enough.
         let free =
             self.replica.disk().free_bytes(&self.replica.config().data_dir).unwrap_or(u64::MAX);
-        self.free.store(free, Ordering::Relaxed);
+        self.free_bytes.store(free, Ordering::Relaxed);
     }
 
     /// Updates the disk-full flag, and logs its changes.
@@ -150,9 +151,9 @@ impl DiskSpace {
             period.is_logged = true;
 
             let config = self.replica.config();
-            let left_free = self.replica.state().reserved_disk_bytes();
+            let reserved_bytes = self.replica.state().reserved_disk_bytes();
             let dir = config.data_dir.display();
-            let needed = config.segment_bytes + left_free.load(Ordering::Acquire);
+            let needed = config.segment_bytes + reserved_bytes.load(Ordering::Acquire);
             let free_mib = self.replica.disk().free_bytes(&config.data_dir).unwrap_or(0) >> 20;
             let needed_mib = (needed >> 20) + 1;
             tracing::error!(%dir, free_mib, needed_mib, "the disk is full: this node serves reads \
@@ -169,17 +170,17 @@ impl DiskSpace {
     /// See [`crate::Node::lacking_space`].
     pub(crate) fn lacking_space(&self) -> u64 {
         let needed = self.needed_space();
-        (needed + needed / 4).saturating_sub(self.free.load(Ordering::Relaxed))
+        (needed + needed / 4).saturating_sub(self.free_bytes.load(Ordering::Relaxed))
     }
 
     /// Returns a problem report if free space is low.
     pub(crate) fn low_space_problem(&self) -> Option<Trouble> {
-        let free = self.free.load(Ordering::Relaxed);
+        let free = self.free_bytes.load(Ordering::Relaxed);
         let needed = self.needed_space();
         (free < needed).then(|| {
-            let what = format!("its disk has {} MiB left", free >> 20);
+            let description = format!("its disk has {} MiB left", free >> 20);
             let advice = format!("make sure that {} MiB are free", needed >> 20);
-            Trouble::new(TroubleKind::DiskLow, what, &advice)
+            Trouble::new(TroubleKind::DiskLow, description, &advice)
         })
     }
 }
@@ -190,10 +191,10 @@ fn find_blocking_voter(
     config: &BTreeSet<NodeId>,
     reports: &BTreeMap<NodeId, bool>,
 ) -> Option<NodeId> {
-    let quorum_reports = is_majority(config, |node| reports.contains_key(node));
+    let quorum_has_reported = is_majority(config, |node| reports.contains_key(node));
     let quorum_has_space = is_majority(config, |node| reports.get(node) == Some(&false));
-    let mut full = config.iter().filter(|node| reports.get(node) == Some(&true));
-    full.next().copied().filter(|_| quorum_reports && !quorum_has_space)
+    let mut full_voters = config.iter().filter(|node| reports.get(node) == Some(&true));
+    full_voters.next().copied().filter(|_| quorum_has_reported && !quorum_has_space)
 }
 
 /// Returns a channel on which the log reports whether it has run out of disk space.

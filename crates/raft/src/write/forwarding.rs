@@ -38,7 +38,7 @@ const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) struct LeaderLink {
     leader: NodeId,
     stream: ForwardLink,
-    sent: Arc<PendingForwards>,
+    forwards: Arc<PendingForwards>,
 }
 
 /// Forwarded commands that await their replies.
@@ -59,7 +59,7 @@ impl PendingForwards {
     fn reply_early(&self, tag: u64, reply: Reply) {
         let Some(writes) = self.writes.upgrade() else { return };
         let can_reply_early = |queued: &PendingCommand| {
-            writes.local_checks.awaited_by(&queued.command.operation, &reply).is_none()
+            writes.local_checks.position_awaited_by(&queued.command.operation, &reply).is_none()
         };
         let pending = match self.pending.lock().entry(tag) {
             Entry::Occupied(pending) if can_reply_early(pending.get()) => pending.remove(),
@@ -76,16 +76,16 @@ impl PendingForwards {
 impl LeaderLink {
     /// Whether the stream goes to `leader` and is not broken.
     pub(crate) fn is_connected_to(&self, leader: NodeId) -> bool {
-        self.leader == leader && !self.sent.is_broken.load(Ordering::Acquire)
+        self.leader == leader && !self.forwards.is_broken.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.sent.pending.lock().is_empty()
+        self.forwards.pending.lock().is_empty()
     }
 
     /// Removes and returns the commands whose deadline has passed.
     pub(crate) fn take_expired(&self, now: Instant) -> Vec<PendingCommand> {
-        let mut pending = self.sent.pending.lock();
+        let mut pending = self.forwards.pending.lock();
         pending.extract_if(|_, pending| pending.deadline <= now).map(|(_, late)| late).collect()
     }
 
@@ -93,12 +93,12 @@ impl LeaderLink {
     async fn send(&self, batch: Vec<PendingCommand>) -> bool {
         let now = Instant::now();
         let count = batch.len() as u64;
-        let first_tag = self.sent.next_tag.fetch_add(count, Ordering::Relaxed);
+        let first_tag = self.forwards.next_tag.fetch_add(count, Ordering::Relaxed);
 
         // Register the commands before sending them, so that every reply finds its command.
         let mut commands = Vec::with_capacity(batch.len());
         {
-            let mut sent = self.sent.pending.lock();
+            let mut sent = self.forwards.pending.lock();
             for (tag, mut pending) in (first_tag..).zip(batch) {
                 pending.update_age(now);
                 commands.push(Forwarded {
@@ -118,10 +118,10 @@ impl LeaderLink {
                 // No command of this batch was sent, so requeue them. If the stream was closed
                 // meanwhile, `on_closed` has already removed and handled them.
                 let unsent: Vec<PendingCommand> = {
-                    let mut sent = self.sent.pending.lock();
+                    let mut sent = self.forwards.pending.lock();
                     (first_tag..first_tag + count).filter_map(|tag| sent.remove(&tag)).collect()
                 };
-                if let Some(writes) = self.sent.writes.upgrade() {
+                if let Some(writes) = self.forwards.writes.upgrade() {
                     writes.requeue_rejected(unsent);
                 }
                 false
@@ -136,7 +136,7 @@ impl Drop for LeaderLink {
     /// Retries or fails the outstanding commands, for example after a leader change or at shutdown.
     fn drop(&mut self) {
         // `true`: the commands may have reached the leader.
-        self.sent.on_closed(true);
+        self.forwards.on_closed(true);
     }
 }
 
@@ -170,16 +170,16 @@ impl ForwardSink for PendingForwards {
         }
     }
 
-    fn placed(self: Arc<Self>, tag: u64, location: CommandLocation) {
-        let request = self
+    fn on_appended(self: Arc<Self>, tag: u64, location: CommandLocation) {
+        let request_id = self
             .pending
             .lock()
             .get(&tag)
             .and_then(|queued| Some(queued.command.request.as_ref()?.id));
 
-        if let (Some(request), Some(writes)) = (request, self.writes.upgrade()) {
+        if let (Some(request_id), Some(writes)) = (request_id, self.writes.upgrade()) {
             let deliver = Box::new(move |reply| self.reply_early(tag, reply));
-            writes.replica.progress().awaited_replies.register(location, request, deliver);
+            writes.replica.progress().awaited_replies.register(location, request_id, deliver);
         }
     }
 
@@ -231,14 +231,14 @@ impl Writes {
             }
 
             let active_link = link.get_or_insert_with(|| self.open_link(leader, member));
-            let sent = tokio::select! {
+            let was_sent = tokio::select! {
                 biased;
                 sent = active_link.send(batch) => sent,
                 // This leader may never accept the batch. After a leader change, the outstanding
                 // commands are sent to the new leader.
                 _ = leadership.wait_for(|current| !current.follows(leader)) => false,
             };
-            if !sent {
+            if !was_sent {
                 *link = None;
                 return;
             }
@@ -246,18 +246,18 @@ impl Writes {
     }
 
     fn open_link(self: &Arc<Self>, leader: NodeId, member: &Member) -> LeaderLink {
-        let sent = Arc::new(PendingForwards {
+        let forwards = Arc::new(PendingForwards {
             writes: Arc::downgrade(self),
             pending: Mutex::default(),
             next_tag: AtomicU64::new(0),
             is_broken: AtomicBool::new(false),
             local_replies: Mutex::default(),
         });
-        let reply_handler: Arc<dyn ForwardSink> = sent.clone();
+        let reply_handler: Arc<dyn ForwardSink> = forwards.clone();
         LeaderLink {
             leader,
             stream: self.replica.peers().forward(leader, member, reply_handler),
-            sent,
+            forwards,
         }
     }
 

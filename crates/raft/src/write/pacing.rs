@@ -114,18 +114,18 @@ type CostKey = (TenantId, u64, &'static str);
 pub(crate) struct WorkTicket {
     command: Arc<Command>,
     caller: u64,
-    prepaid: Work,
+    prepaid_work: Work,
 }
 
 impl WorkTicket {
     pub(crate) fn new(pending: &PendingCommand) -> Self {
         let command = Arc::clone(&pending.command);
-        Self { command, caller: pending.caller, prepaid: pending.prepaid }
+        Self { command, caller: pending.caller, prepaid_work: pending.prepaid_work }
     }
 
     /// Whether the command was expected to be costly.
     pub(crate) fn is_prepaid(&self) -> bool {
-        self.prepaid > Work::NONE
+        self.prepaid_work > Work::NONE
     }
 }
 
@@ -135,7 +135,7 @@ impl WorkTicket {
 struct HeavyDebtor {
     last_heavy_at: Instant,
     /// When the batch in flight was dequeued; `None` once it is applied.
-    in_flight: Option<Instant>,
+    in_flight_since: Option<Instant>,
 }
 
 /// Tracks each tenant's debt and the recent cost of its callers' operations. Internal commands have
@@ -143,14 +143,14 @@ struct HeavyDebtor {
 #[derive(Default)]
 pub(crate) struct Pacer {
     debts: BTreeMap<Debtor, WorkDebt>,
-    heavy: BTreeMap<Debtor, HeavyDebtor>,
+    heavy_debtors: BTreeMap<Debtor, HeavyDebtor>,
     costs: BTreeMap<CostKey, (Work, Instant)>,
     pruned_at: Option<Instant>,
     pub(crate) tenants: RecentTenants,
 }
 
 /// Returns the tenant that is charged for a command's work.
-fn tenant(command: &Command) -> Option<&TenantId> {
+fn charged_tenant(command: &Command) -> Option<&TenantId> {
     match &command.operation {
         Operation::DeleteTenant(deletion) => Some(&deletion.tenant),
         Operation::EraseSubject(erasure) => Some(&erasure.tenant),
@@ -161,11 +161,11 @@ fn tenant(command: &Command) -> Option<&TenantId> {
 }
 
 fn debtor(command: &Command) -> Option<Debtor> {
-    Some((tenant(command)?.clone(), is_urgent(command)))
+    Some((charged_tenant(command)?.clone(), is_urgent(command)))
 }
 
 fn cost_key(command: &Command, caller: u64) -> Option<CostKey> {
-    Some((tenant(command)?.clone(), caller, command.operation.name()))
+    Some((charged_tenant(command)?.clone(), caller, command.operation.name()))
 }
 
 impl Pacer {
@@ -196,51 +196,57 @@ impl Pacer {
         {
             work = work.max(*recent_cost);
         }
-        (work > Work::ORDINARY && tenant(&pending.command).is_some()).then_some(work)
+        (work > Work::ORDINARY && charged_tenant(&pending.command).is_some()).then_some(work)
     }
 
     /// Whether a costly command must wait. It must if its tenant is in debt, or if the tenant
     /// recently ran a heavy command and still has a costly batch in flight.
     pub(crate) fn is_throttled(&self, pending: &PendingCommand, now: Instant) -> bool {
         let Some(debtor) = debtor(&pending.command) else { return false };
-        let in_flight = self.heavy.get(&debtor).and_then(|heavy| heavy.in_flight);
-        in_flight.is_some_and(|taken| taken < now && now < taken + SETTLEMENT_TIMEOUT)
+        let in_flight_since =
+            self.heavy_debtors.get(&debtor).and_then(|heavy| heavy.in_flight_since);
+        in_flight_since
+            .is_some_and(|dequeued_at| dequeued_at < now && now < dequeued_at + SETTLEMENT_TIMEOUT)
             || self.debts.get(&debtor).is_some_and(|debt| debt.paid_at(now).is_some())
     }
 
     /// Charges the tenant in advance for the estimated work of a command that is about to be
     /// proposed.
     pub(crate) fn prepay(&mut self, pending: &mut PendingCommand, now: Instant) {
-        pending.prepaid = self.estimate(pending).unwrap_or_default();
+        pending.prepaid_work = self.estimate(pending).unwrap_or_default();
         if let Some(debt) = self.debt_mut(&pending.command, now) {
-            debt.add(pending.prepaid, now);
+            debt.add(pending.prepaid_work, now);
         }
-        if let Some(heavy) = debtor(&pending.command).and_then(|key| self.heavy.get_mut(&key)) {
-            heavy.in_flight = Some(now);
+        if let Some(heavy) =
+            debtor(&pending.command).and_then(|key| self.heavy_debtors.get_mut(&key))
+        {
+            heavy.in_flight_since = Some(now);
         }
     }
 
     /// Refunds a command's estimated work, charges its actual `work`, and updates the estimate for
     /// similar commands. `work` is `None` if the command was not applied.
     pub(crate) fn settle(&mut self, ticket: &WorkTicket, work: Option<Work>, now: Instant) {
-        let WorkTicket { command, caller, prepaid } = ticket;
+        let WorkTicket { command, caller, prepaid_work } = ticket;
         if let Some(debt) = self.debt_mut(command, now) {
-            debt.refund(*prepaid);
+            debt.refund(*prepaid_work);
             debt.add(work.unwrap_or_default(), now);
         }
 
         if let Some(debtor) = debtor(command) {
             if work > Some(Work::HEAVY) && self.is_shared(now) {
-                self.heavy.insert(debtor, HeavyDebtor { last_heavy_at: now, in_flight: None });
-            } else if let Some(heavy) = self.heavy.get_mut(&debtor) {
-                heavy.in_flight = None;
+                self.heavy_debtors
+                    .insert(debtor, HeavyDebtor { last_heavy_at: now, in_flight_since: None });
+            } else if let Some(heavy) = self.heavy_debtors.get_mut(&debtor) {
+                heavy.in_flight_since = None;
             }
         }
 
         let (Some(work), Some(key)) = (work, cost_key(command, *caller)) else { return };
         // The estimate rises at once, and falls by half with each cheaper command.
-        let before = self.costs.remove(&key).map_or(Work::NONE, |(before, _)| before);
-        let cost = work.max(Work(before.0 / 2));
+        let previous_cost =
+            self.costs.remove(&key).map_or(Work::NONE, |(previous_cost, _)| previous_cost);
+        let cost = work.max(Work(previous_cost.0 / 2));
         if cost > Work::ORDINARY {
             self.costs.insert(key, (cost, now));
         }
@@ -249,7 +255,7 @@ impl Pacer {
         if self.pruned_at.is_none_or(|at| at + COST_ESTIMATE_TTL <= now) {
             self.pruned_at = Some(now);
             self.costs.retain(|_, (_, at)| *at + COST_ESTIMATE_TTL > now);
-            self.heavy.retain(|_, heavy| heavy.last_heavy_at + COST_ESTIMATE_TTL > now);
+            self.heavy_debtors.retain(|_, heavy| heavy.last_heavy_at + COST_ESTIMATE_TTL > now);
             self.debts.retain(|_, debt| debt.paid_at(now).is_some());
         }
     }

@@ -39,16 +39,19 @@ impl Writes {
     /// Runs the loop that decides waiting rotations. One confirmed read serves all rotations that
     /// arrived before the read was requested.
     pub(crate) async fn run_rotation_reads(&self) {
-        let mut groups = FuturesUnordered::new();
+        let mut reads_in_flight = FuturesUnordered::new();
         let mut last_started = Instant::now();
         loop {
-            let capacity =
-                self.replica.distances().window(1).wait_for_capacity(groups.len(), last_started);
+            let capacity_available = self
+                .replica
+                .distances()
+                .window(1)
+                .wait_for_capacity(reads_in_flight.len(), last_started);
             tokio::select! {
                 biased;
-                Some(()) = groups.next() => {}
-                () = async { capacity.await; self.rotation_notify.notified().await } => {
-                    groups.push(
+                Some(()) = reads_in_flight.next() => {}
+                () = async { capacity_available.await; self.rotation_notify.notified().await } => {
+                    reads_in_flight.push(
                         self.decide_rotations(std::mem::take(&mut *self.pending_rotations.lock()))
                     );
                     last_started = Instant::now();
@@ -107,12 +110,12 @@ impl Writes {
         }
 
         pending.update_age(now);
-        let stamp = confirmed.stamp_at(now);
+        let timestamp = confirmed.stamp_at(now);
         let stall_delay = std::mem::take(&mut pending.stall_delay);
-        match self.check_rotation(&pending.command, stamp) {
+        match self.check_rotation(&pending.command, timestamp) {
             Ok(Some(RotationRead::Settled(reply))) => self.reply(pending, Ok(reply)),
             Ok(Some(RotationRead::Reuse)) if stall_delay.0 > 0 => {
-                self.decide_reuse(pending, stall_delay, stamp);
+                self.decide_reuse(pending, stall_delay, timestamp);
             }
             Ok(_) if stall_delay.0 > 0 => self.enqueue(pending),
             // The rotation changes the state, so it must be proposed. `false`: it doesn't wait for
@@ -124,9 +127,9 @@ impl Writes {
 
     /// Queues an apparent reuse only if it is still a reuse after allowing for the stall delay.
     fn decide_reuse(&self, pending: PendingCommand, stall_delay: DurationMs, now: UnixMs) {
-        let mut oldest = Command::clone(&pending.command);
-        oldest.add_age(stall_delay);
-        match self.check_rotation(&oldest, now) {
+        let mut aged_command = Command::clone(&pending.command);
+        aged_command.add_age(stall_delay);
+        match self.check_rotation(&aged_command, now) {
             Ok(Some(RotationRead::Reuse)) => self.enqueue(pending),
             Ok(_) => {
                 let retry_after = SOCKET_DRAIN_WINDOW;

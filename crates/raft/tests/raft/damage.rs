@@ -21,9 +21,9 @@ use crate::harness::{
 fn family_key(cluster: &Cluster, index: usize, family: &Family) -> Vec<u8> {
     let contains_id = |key: &[u8]| key.windows(16).any(|part| part == family.id.0);
     let rows = cluster.nodes[index].view(|view, _| view.scan(&[0x00], &[0xff], 64)).unwrap();
-    let found =
+    let largest_row =
         rows.iter().filter(|(key, _)| contains_id(key)).max_by_key(|(_, value)| value.len());
-    found.expect("the family has a row").0.to_vec()
+    largest_row.expect("the family has a row").0.to_vec()
 }
 
 /// Rebuilds the state of a stopped node without one row, keeping all checksums valid.
@@ -42,13 +42,13 @@ fn drop_row(slot: &NodeSlot, key: &[u8]) {
     }
 
     let state = open();
-    let mut sum = 0_u128;
+    let mut digest_sum = 0_u128;
     let mut changes = state.begin().unwrap();
-    for (other, value) in rows.iter().filter(|(other, _)| other != key) {
-        sum = sum.wrapping_add(row_digest(other, value));
-        changes.put(other.to_vec(), value.to_vec());
+    for (row_key, value) in rows.iter().filter(|(row_key, _)| row_key != key) {
+        digest_sum = digest_sum.wrapping_add(row_digest(row_key, value));
+        changes.put(row_key.to_vec(), value.to_vec());
     }
-    changes.commit(Marker { rows: sum, ..marker });
+    changes.commit(Marker { rows: digest_sum, ..marker });
     state.checkpoint(&|_| Ok(())).unwrap();
 }
 
@@ -94,19 +94,19 @@ async fn corrupt_base_file_is_rebuilt_on_restart() {
     node.rebase().await.unwrap();
     propose_ok(node, family.rotate().0).await;
     node.rebase().await.unwrap();
-    let base = |node: &Node| node.status().base.unwrap().0;
-    while (1..=base(node)).contains(&node.status().first_log) {
+    let base_index = |node: &Node| node.status().base.unwrap().0;
+    while (1..=base_index(node)).contains(&node.status().first_log) {
         poll_delay(deadline).await;
     }
 
     // Corrupt the newest base file while the node is stopped.
-    let newest = base(node);
+    let newest = base_index(node);
     node.shutdown().await;
     let path = cluster.slots[0].dir.path().join(format!("data/state/base-{newest:020}"));
     RealDisk.open(&path).unwrap().write_at(b"damage", 20).unwrap();
 
     cluster.restart(0).await;
-    assert!(base(&cluster.nodes[0]) >= newest);
+    assert!(base_index(&cluster.nodes[0]) >= newest);
     let view = read(&cluster.nodes[0], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(1));
     cluster.stop().await;
@@ -126,9 +126,9 @@ async fn log_is_retained_for_briefly_stopped_follower() {
         family.head = next;
     }
 
-    let lagging =
+    let max_lag =
         cluster.nodes[leader].status().members.iter().filter_map(|m| m.health.lag_entries).max();
-    assert!(lagging.unwrap() > 0);
+    assert!(max_lag.unwrap() > 0);
 
     // A new base file would normally let the leader purge its log.
     cluster.nodes[leader].rebase().await.unwrap();
@@ -177,9 +177,9 @@ async fn startup_error(slot: &NodeSlot, join: &[String]) -> String {
             join: join.to_vec(),
             ..slot.config()
         };
-        let started =
+        let start_result =
             tokio::time::timeout(TEST_TIMEOUT, Node::start(config, slot.seams(None))).await;
-        match started.expect("the start timed out instead of failing") {
+        match start_result.expect("the start timed out instead of failing") {
             Ok(_) => panic!("the node started, but should have been refused"),
             // Connections to the stopped node may still hold the directory lock.
             Err(StartError::InUse(_)) => poll_delay(deadline).await,

@@ -52,7 +52,7 @@ async fn restarted_follower_catches_up_before_serving_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shutdown_hands_leadership_over_first() {
+async fn leader_transfers_leadership_before_shutdown() {
     let mut cluster = Cluster::start(3).await;
     let old_leader = cluster.leader().await;
     let old_leader_id = cluster.nodes[old_leader].id();
@@ -93,12 +93,12 @@ async fn replicas_agree_on_their_digests() {
     let deadline = test_deadline();
     loop {
         let digests: Vec<_> = cluster.nodes.iter().map(|node| node.status().digests).collect();
-        let shared = digests[0].iter().find(|(digest_position, _)| {
+        let common_digest = digests[0].iter().find(|(digest_position, _)| {
             digests
                 .iter()
                 .all(|other| other.iter().any(|(position, _)| position == digest_position))
         });
-        if let Some((digest_position, digest)) = shared {
+        if let Some((digest_position, digest)) = common_digest {
             for other in &digests {
                 assert!(
                     other.contains(&(*digest_position, *digest)),

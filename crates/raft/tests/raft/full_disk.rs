@@ -97,7 +97,7 @@ impl MemDiskCluster {
 
 /// Returns a command that writes a 16 KiB record under one of eight keys. Each write grows the log,
 /// but the state stays small.
-fn put(sequence: usize) -> Command {
+fn put_record(sequence: usize) -> Command {
     command(Operation::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("note").unwrap(),
         key: KeyDigest([(sequence % 8) as u8; 16]),
@@ -123,7 +123,7 @@ fn revoke(family: &Family) -> Command {
 /// Writes until a write fails with `DiskFull`, and returns the node whose disk is full.
 async fn write_until_full(node: &Node) -> NodeId {
     for sequence in 0..1_000 {
-        match node.propose(put(sequence), test_deadline()).await {
+        match node.propose(put_record(sequence), test_deadline()).await {
             Ok(reply) => assert!(reply.outcome.is_ok(), "{reply:?}"),
             Err(ProposeError::DiskFull { node }) => return node,
             Err(error) => panic!("{error}"),
@@ -133,10 +133,10 @@ async fn write_until_full(node: &Node) -> NodeId {
 }
 
 /// Writes a record, retrying until it is accepted.
-async fn write(node: &Node, sequence: usize) -> Position {
+async fn write_with_retry(node: &Node, sequence: usize) -> Position {
     let deadline = test_deadline();
     loop {
-        match node.propose(put(sequence), test_deadline()).await {
+        match node.propose(put_record(sequence), test_deadline()).await {
             Ok(reply) => {
                 assert!(reply.outcome.is_ok(), "{reply:?}");
                 return reply.position;
@@ -154,7 +154,7 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let others = [new_family(&cluster.nodes[0]).await, new_family(&cluster.nodes[0]).await];
     for sequence in 0..100 {
-        propose_ok(&cluster.nodes[0], put(sequence)).await;
+        propose_ok(&cluster.nodes[0], put_record(sequence)).await;
     }
 
     cluster.fill_disk(0);
@@ -165,7 +165,7 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
         let node = &cluster.nodes[0];
         assert!(read(node, &family, Consistency::Linearizable).await.is_ok());
         propose_ok(node, revoke(other)).await;
-        let refused = node.propose(put(0), test_deadline()).await.unwrap_err();
+        let refused = node.propose(put_record(0), test_deadline()).await.unwrap_err();
         assert!(refused.to_string().contains("disk of node"), "{refused}");
         assert!(node.status().ready(), "{:?}", node.status());
         assert_eq!(node.status().disk_full, Some(node.id()));
@@ -177,20 +177,20 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
     assert!(read(node, &family, Consistency::Linearizable).await.is_ok());
     // Writes resume as soon as the disk has space.
     cluster.disks[0].limit(None);
-    write(node, 0).await;
+    write_with_retry(node, 0).await;
     assert_eq!(node.status().health, Health::Serving);
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_disk_is_full_hands_over_to_a_voter_with_room() {
+async fn leader_with_full_disk_transfers_leadership_to_voter_with_space() {
     let cluster = MemDiskCluster::start(3, None).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
 
     let full = cluster.leader().await;
     cluster.fill_disk(full);
     write_until_full(&cluster.nodes[full]).await;
-    write(&cluster.nodes[full], 0).await;
+    write_with_retry(&cluster.nodes[full], 0).await;
     let leader = cluster.leader().await;
     assert_ne!(leader, full);
 
@@ -219,14 +219,14 @@ async fn a_leader_whose_disk_is_full_hands_over_to_a_voter_with_room() {
             Err(ProposeError::DiskFull { .. }) => break family,
             Err(error) => panic!("{error}"),
         }
-        cluster.nodes[full].propose(put(0), test_deadline()).await.ok();
+        cluster.nodes[full].propose(put_record(0), test_deadline()).await.ok();
     };
 
     // Revocations may use the remaining log space.
     propose_with_retry(&cluster.nodes[second], revoke(&family)).await;
 
     cluster.disks[full].limit(None);
-    write(&cluster.nodes[full], 0).await;
+    write_with_retry(&cluster.nodes[full], 0).await;
     cluster.disks[second].limit(None);
     stop(cluster).await;
 }
@@ -242,22 +242,20 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
     // Write three times the disk's capacity.
     let term = cluster.nodes[leader].status().term;
     for sequence in 0..1_200 {
-        write(&cluster.nodes[leader], sequence).await;
+        write_with_retry(&cluster.nodes[leader], sequence).await;
     }
     let status = cluster.nodes[leader].status();
-    assert_eq!(
-        status.term, term,
-        "leadership changed, so the leader's disk must have stayed full"
-    );
+    assert_eq!(status.term, term, "leadership changed, so the leader's disk must have stayed full");
 
     // The follower needs a base file, which it can only receive once its disk has space.
     cluster.fill_disk(stopped);
     cluster.restart(stopped).await;
-    let last = write(&cluster.nodes[leader], 0).await;
+    let last_position = write_with_retry(&cluster.nodes[leader], 0).await;
     let short_deadline = Instant::now() + Duration::from_secs(2);
-    let lagging =
-        cluster.nodes[stopped].read_point(Consistency::AtLeast(last), short_deadline).await;
-    assert!(lagging.is_err(), "the follower can't catch up while its disk is full");
+    let read_result = cluster.nodes[stopped]
+        .read_point(Consistency::AtLeast(last_position), short_deadline)
+        .await;
+    assert!(read_result.is_err(), "the follower can't catch up while its disk is full");
     assert_eq!(cluster.nodes[stopped].status().health, Health::Serving);
 
     // The leader serves the reads that the lagging follower can't.
@@ -265,13 +263,16 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
     while !cluster.nodes[stopped].lags() {
         poll_delay(deadline).await;
     }
-    cluster.nodes.iter().for_each(|node| node.set_relay_handler(Box::new(Echo)));
+    cluster.nodes.iter().for_each(|node| node.set_relay_handler(Box::new(EchoRelayHandler)));
     let response =
         cluster.nodes[stopped].query_leader(Bytes::from_static(b"a read"), test_deadline()).await;
     assert_eq!(response.as_deref(), Some(b"a read".as_slice()));
 
     cluster.disks[stopped].limit(Some(6 * MIB));
-    cluster.nodes[stopped].read_point(Consistency::AtLeast(last), test_deadline()).await.unwrap();
+    cluster.nodes[stopped]
+        .read_point(Consistency::AtLeast(last_position), test_deadline())
+        .await
+        .unwrap();
     stop(cluster).await;
 }
 
@@ -280,7 +281,7 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
 async fn base_file_transfer_during_leader_change_stops_no_node() {
     let mut cluster = MemDiskCluster::start(3, Some(6 * MIB)).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
-    let mut changes = 0;
+    let mut leader_changes = 0;
     for round in 0..3 {
         let leader = cluster.leader().await;
         let stopped = (leader + 1) % 3;
@@ -291,34 +292,34 @@ async fn base_file_transfer_during_leader_change_stops_no_node() {
         let last_index = cluster.nodes[stopped].status().last_log;
         let deadline = test_deadline();
         while cluster.nodes[leader].status().first_log <= last_index + 1 {
-            write(&cluster.nodes[leader], 0).await;
+            write_with_retry(&cluster.nodes[leader], 0).await;
             poll_delay(deadline).await;
         }
 
         cluster.restart(stopped).await;
-        let to = cluster.nodes[transfer_target].id();
+        let target_id = cluster.nodes[transfer_target].id();
         // The transfer may fail if the target is busy or lags. This round then keeps its leader.
-        let transfer = cluster.nodes[leader].transfer_leader(to, test_deadline()).await;
-        changes += u32::from(transfer.is_ok());
+        let transfer = cluster.nodes[leader].transfer_leader(target_id, test_deadline()).await;
+        leader_changes += u32::from(transfer.is_ok());
 
-        let mut last = write(&cluster.nodes[transfer_target], round).await;
+        let mut last_position = write_with_retry(&cluster.nodes[transfer_target], round).await;
         for sequence in 0..20 {
-            last = write(&cluster.nodes[transfer_target], sequence).await;
+            last_position = write_with_retry(&cluster.nodes[transfer_target], sequence).await;
         }
         for node in &cluster.nodes {
-            node.read_point(Consistency::AtLeast(last), test_deadline()).await.unwrap();
+            node.read_point(Consistency::AtLeast(last_position), test_deadline()).await.unwrap();
             assert_eq!(node.status().health, Health::Serving, "round {round}, {transfer:?}");
         }
     }
 
-    assert!(changes > 0, "no leadership transfer succeeded");
+    assert!(leader_changes > 0, "no leadership transfer succeeded");
     stop(cluster).await;
 }
 
 /// A relay handler that echoes each read request.
-struct Echo;
+struct EchoRelayHandler;
 
-impl RelayHandler for Echo {
+impl RelayHandler for EchoRelayHandler {
     fn report(&self, status: &Status) -> Bytes {
         Bytes::from(format!("node {}", status.node))
     }

@@ -107,7 +107,7 @@ impl Cluster {
         }
 
         let join: Vec<String> = slots.iter().map(|slot| slot.addr.clone()).collect();
-        let starting = slots.iter().zip(listeners).enumerate().map(|(index, (slot, listener))| {
+        let startups = slots.iter().zip(listeners).enumerate().map(|(index, (slot, listener))| {
             let mut config = slot.config();
             config.bootstrap_expect = count;
             config.join.clone_from(&join);
@@ -115,7 +115,7 @@ impl Cluster {
             adjust(index, &mut config, &mut seams);
             Node::start(config, seams)
         });
-        let nodes = futures::future::try_join_all(starting).await.unwrap();
+        let nodes = futures::future::try_join_all(startups).await.unwrap();
 
         for node in &nodes {
             node.wait_ready(test_deadline()).await.unwrap();
@@ -279,8 +279,8 @@ impl Family {
         }));
 
         let generation = self.head.generation.next();
-        let next = PresentedToken { generation, digest: successor, ..self.head };
-        (command(rotate), next)
+        let successor_token = PresentedToken { generation, digest: successor, ..self.head };
+        (command(rotate), successor_token)
     }
 }
 

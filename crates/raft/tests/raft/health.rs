@@ -40,11 +40,11 @@ async fn wait_for_reachability(node: &Node, other: NodeId, reachable: bool) {
     loop {
         let status = node.status();
         let member = status.members.iter().find(|member| member.id == other).unwrap();
-        let listed = status
+        let is_reported_silent = status
             .problems
             .iter()
             .any(|problem| matches!(problem, Problem::MemberSilent { node, .. } if *node == other));
-        if member.reachable == Some(reachable) && listed != reachable {
+        if member.reachable == Some(reachable) && is_reported_silent != reachable {
             assert_eq!(member.health.silent_ms.is_none(), reachable);
             return;
         }
@@ -65,7 +65,7 @@ async fn all_nodes_report_partitioned_follower_until_it_reconnects() {
     let other = (leader + 2) % 3;
     let address = |index: usize| cluster.slots[index].addr.as_str();
     for index in [leader, other] {
-        network.cut([(address(index), address(isolated)), (address(isolated), address(index))]);
+        network.block([(address(index), address(isolated)), (address(isolated), address(index))]);
     }
 
     wait_until_unready(&cluster.nodes[isolated], "leader_silent").await;
@@ -100,7 +100,7 @@ async fn no_node_is_ready_during_full_partition() {
     let addresses = cluster.peer_addresses();
     for from in &addresses {
         let others = addresses.iter().filter(|to| *to != from);
-        network.cut(others.map(|to| (from.as_str(), to.as_str())));
+        network.block(others.map(|to| (from.as_str(), to.as_str())));
     }
 
     let deadline = test_deadline();
@@ -124,14 +124,15 @@ async fn nodes_stay_ready_during_ordinary_failover() {
     cluster.nodes.remove(cluster.leader().await);
     let deadline = test_deadline();
     // Keep checking readiness until the new leader has been in place for 500 ms.
-    let mut led_since = None;
-    while led_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(500)) {
+    let mut new_leader_since = None;
+    while new_leader_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(500))
+    {
         for node in &cluster.nodes {
             assert_eq!(unready_reason(node), None, "{:?}", node.status());
         }
         let statuses = || cluster.nodes.iter().map(Node::status);
         if statuses().all(|status| status.term > term && status.leader.is_some()) {
-            led_since.get_or_insert_with(Instant::now);
+            new_leader_since.get_or_insert_with(Instant::now);
         }
         poll_delay(deadline).await;
     }
@@ -194,19 +195,19 @@ async fn leader_with_stalled_apply_transfers_leadership_and_recovers() {
     let cluster = Cluster::start_with_seams(3, adjust).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
 
-    let stuck = cluster.leader().await;
-    gates[stuck].set_closed(true);
+    let stalled_leader = cluster.leader().await;
+    gates[stalled_leader].set_closed(true);
     let revoke = Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None });
-    propose_with_retry(&cluster.nodes[(stuck + 1) % 3], command(revoke)).await;
+    propose_with_retry(&cluster.nodes[(stalled_leader + 1) % 3], command(revoke)).await;
 
-    wait_until_unready(&cluster.nodes[stuck], "behind").await;
+    wait_until_unready(&cluster.nodes[stalled_leader], "behind").await;
     let deadline = test_deadline();
-    while cluster.leader().await == stuck {
+    while cluster.leader().await == stalled_leader {
         poll_delay(deadline).await;
     }
-    new_family(&cluster.nodes[(stuck + 1) % 3]).await;
+    new_family(&cluster.nodes[(stalled_leader + 1) % 3]).await;
 
-    gates[stuck].set_closed(false);
-    wait_until_ready(&cluster.nodes[stuck]).await;
+    gates[stalled_leader].set_closed(false);
+    wait_until_ready(&cluster.nodes[stalled_leader]).await;
     cluster.stop().await;
 }

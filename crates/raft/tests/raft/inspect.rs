@@ -57,23 +57,23 @@ fn collect_files(dir: &Path, into: &mut BTreeMap<PathBuf, Vec<u8>>) {
 }
 
 fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut all = BTreeMap::new();
-    collect_files(dir, &mut all);
-    all
+    let mut files = BTreeMap::new();
+    collect_files(dir, &mut files);
+    files
 }
 
 /// Returns the generation of the only family in the inspected state, or `None` if it has no family.
-fn generation(inspection: &Inspection) -> Option<Generation> {
-    let mut found = None;
+fn family_generation(inspection: &Inspection) -> Option<Generation> {
+    let mut result = None;
     let visit = |key: &[u8], value: &bytes::Bytes| {
         let row: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         let generation = row["row"]["head"]["generation"].as_str().unwrap();
-        found = Some(Generation(generation.parse().unwrap()));
+        result = Some(Generation(generation.parse().unwrap()));
         // Continue the scan.
         true
     };
     inspection.rows("family", visit).unwrap();
-    found
+    result
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,12 +103,12 @@ async fn inspection_reports_state_without_modifying_directory() {
     assert_eq!(state.voters, [stamp.node].into());
     assert!(log.vote.is_some_and(|vote| vote.committed && vote.node == stamp.node));
 
-    let counts = inspection.count().unwrap();
+    let counts = inspection.count_rows().unwrap();
     assert_eq!(counts.digest, state.meta.rows);
     assert_eq!(counts.kinds["family"].rows, 1);
     assert_eq!(counts.all.rows, counts.kinds.values().map(|tally| tally.rows).sum::<u64>());
     assert!(counts.damaged.is_none());
-    assert_eq!(generation(&inspection), Some(Generation(5)));
+    assert_eq!(family_generation(&inspection), Some(Generation(5)));
 
     let mut rotations = 0;
     let count = |entry: jeton_raft::offline::inspect::EntryInfo| {
@@ -132,16 +132,16 @@ async fn entries_committed_after_checkpoint_are_replayed_on_demand() {
     let scratch = tempfile::tempdir().unwrap();
     let mut inspection = inspect(&slot, scratch.path()).await.unwrap();
     assert_eq!(inspection.problems(), [] as [String; 0]);
-    assert_eq!(generation(&inspection), None, "there was no checkpoint");
+    assert_eq!(family_generation(&inspection), None, "there was no checkpoint");
 
     let replayed = inspection.replay().unwrap();
     let log = inspection.log().unwrap().unwrap();
     let state = inspection.state().unwrap().unwrap();
     assert_eq!(state.applied, log.committed);
     assert!(replayed > 0);
-    assert_eq!(inspection.count().unwrap().digest, state.meta.rows);
+    assert_eq!(inspection.count_rows().unwrap().digest, state.meta.rows);
     // The last rotation may not be marked as committed yet.
-    assert!(generation(&inspection) >= Some(Generation(4)));
+    assert!(family_generation(&inspection) >= Some(Generation(4)));
     assert_eq!(inspection.replay().unwrap(), 0, "a second replay must apply nothing");
 }
 
@@ -156,7 +156,7 @@ async fn inspection_reports_missing_and_corrupt_files() {
 
     // Damages a copy of the directory, and returns the reported problems and the family's
     // generation.
-    let problems = |damage: &dyn Fn(&Path)| {
+    let inspect_damaged = |damage: &dyn Fn(&Path)| {
         let damaged_dir = tempfile::tempdir().unwrap();
         let scratch = tempfile::tempdir().unwrap();
         for (path, bytes) in read_tree(&data_dir(&slot)) {
@@ -168,27 +168,29 @@ async fn inspection_reports_missing_and_corrupt_files() {
 
         let inspection =
             Inspection::open(damaged_dir.path(), scratch.path(), &OperatorKeys::default()).unwrap();
-        let found = inspection.problems().join("\n");
-        let copy = scratch.path().to_string_lossy().into_owned();
-        assert!(!found.contains(&copy), "the scratch path is reported: {found}");
-        (found, generation(&inspection))
+        let report = inspection.problems().join("\n");
+        let scratch_path = scratch.path().to_string_lossy().into_owned();
+        assert!(!report.contains(&scratch_path), "the scratch path is reported: {report}");
+        (report, family_generation(&inspection))
     };
 
-    assert_eq!(problems(&|_| ()), (String::new(), Some(Generation(5))));
+    assert_eq!(inspect_damaged(&|_| ()), (String::new(), Some(Generation(5))));
 
-    let (found, rows) = problems(&|dir| std::fs::remove_dir_all(dir.join("log")).unwrap());
-    assert!(found.contains("the log in") && found.contains("is lost"), "{found}");
-    assert!(rows.is_some(), "the state must be readable without the log");
+    let (report, stored_generation) =
+        inspect_damaged(&|dir| std::fs::remove_dir_all(dir.join("log")).unwrap());
+    assert!(report.contains("the log in") && report.contains("is lost"), "{report}");
+    assert!(stored_generation.is_some(), "the state must be readable without the log");
 
-    let (found, _) = problems(&|dir| flip_bit(&find_file(dir, "log", "log-"), 600));
-    assert!(found.contains("damaged at offset"), "{found}");
+    let (report, _) = inspect_damaged(&|dir| flip_bit(&find_file(dir, "log", "log-"), 600));
+    assert!(report.contains("damaged at offset"), "{report}");
 
-    let (found, rows) = problems(&|dir| flip_bit(&find_file(dir, "state", "base-"), 200));
-    assert!(found.contains("base-") && found.contains("damaged"), "{found}");
-    assert_eq!(rows, Some(Generation(5)), "the rows must still be readable");
+    let (report, stored_generation) =
+        inspect_damaged(&|dir| flip_bit(&find_file(dir, "state", "base-"), 200));
+    assert!(report.contains("base-") && report.contains("damaged"), "{report}");
+    assert_eq!(stored_generation, Some(Generation(5)), "the rows must still be readable");
 
-    let (found, _) = problems(&|dir| flip_bit(&dir.join("state/OWNER"), 9));
-    assert!(found.contains("comes from another directory"), "{found}");
+    let (report, _) = inspect_damaged(&|dir| flip_bit(&dir.join("state/OWNER"), 9));
+    assert!(report.contains("comes from another directory"), "{report}");
 
     let empty_dir = tempfile::tempdir().unwrap();
     let refused = Inspection::open(empty_dir.path(), empty_dir.path(), &OperatorKeys::default())
@@ -205,11 +207,14 @@ fn write(path: &Path, bytes: &[u8]) {
 
 /// Returns the first file in the subdirectory `part` whose name starts with `prefix`.
 fn find_file(dir: &Path, part: &str, prefix: &str) -> PathBuf {
-    let all = read_tree(&dir.join(part)).into_keys();
+    let paths = read_tree(&dir.join(part)).into_keys();
     let has_prefix =
         |path: &PathBuf| path.file_name().is_some_and(|n| n.to_string_lossy().starts_with(prefix));
-    let found: Vec<_> = all.filter(has_prefix).collect();
-    found.first().unwrap_or_else(|| panic!("there is no {prefix} in {}", dir.display())).clone()
+    let matching_paths: Vec<_> = paths.filter(has_prefix).collect();
+    matching_paths
+        .first()
+        .unwrap_or_else(|| panic!("there is no {prefix} in {}", dir.display()))
+        .clone()
 }
 
 fn flip_bit(path: &Path, offset: usize) {

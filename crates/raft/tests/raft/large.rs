@@ -74,12 +74,12 @@ async fn concurrent_maximum_size_records_are_accepted_and_survive_restart() {
     }
 
     // Every node must be able to restart and catch up with the large entries in its log.
-    let last = propose_ok(&cluster.nodes[0], put(300)).await.position;
+    let last_position = propose_ok(&cluster.nodes[0], put(300)).await.position;
     for index in 0..3 {
         cluster.nodes[index].shutdown().await;
         cluster.restart(index).await;
-        let point = jeton_raft::Consistency::AtLeast(last);
-        cluster.nodes[index].read_point(point, test_deadline()).await.unwrap();
+        let consistency = jeton_raft::Consistency::AtLeast(last_position);
+        cluster.nodes[index].read_point(consistency, test_deadline()).await.unwrap();
     }
     cluster.stop().await;
 }

@@ -68,10 +68,10 @@ async fn cluster_clock_jump_does_not_expire_leases() {
     let before = remaining_lease(&node).await;
 
     // Simulate a suspension of ten hours, which advances the wall clock, too.
-    let ahead = clock.0.load(Ordering::Acquire) + 10 * HOUR.0;
-    clock.0.store(ahead, Ordering::Release);
+    let jumped_time_ms = clock.0.load(Ordering::Acquire) + 10 * HOUR.0;
+    clock.0.store(jumped_time_ms, Ordering::Release);
     let deadline = test_deadline();
-    while node.view(|_, meta| Ok(meta.clock)).unwrap().0 < ahead {
+    while node.view(|_, meta| Ok(meta.clock)).unwrap().0 < jumped_time_ms {
         // Propose any entry to advance the cluster's clock.
         propose_with_retry(&node, acquire("b", HOUR, DurationMs(0))).await;
         poll_delay(deadline).await;
@@ -102,7 +102,7 @@ async fn lease_time_never_outruns_real_time_despite_failovers_and_skew() {
     })
     .await;
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     propose_with_retry(&cluster.nodes[1], create_tenant(0)).await;
     expect_granted(&propose_with_retry(&cluster.nodes[1], acquire("a", HOUR, DurationMs(0))).await);
 
@@ -122,9 +122,9 @@ async fn lease_time_never_outruns_real_time_despite_failovers_and_skew() {
         }
 
         let remaining = remaining_lease(&cluster.nodes[(leader + 1) % 3]).await;
-        let counted = HOUR.0 - remaining.0;
-        let elapsed = u64::try_from(began.elapsed().as_millis()).unwrap();
-        assert!(counted <= elapsed, "{counted} ms of the lease passed in {elapsed} ms");
+        let lease_ms = HOUR.0 - remaining.0;
+        let elapsed = u64::try_from(started_at.elapsed().as_millis()).unwrap();
+        assert!(lease_ms <= elapsed, "{lease_ms} ms of the lease passed in {elapsed} ms");
     }
     cluster.stop().await;
 }
@@ -212,8 +212,8 @@ async fn lease_requested_during_leader_stall_lasts_its_full_ttl() {
 
     // A second holder waits for the lock. Its grant shows when the first lease expired.
     let queued = propose_ok(&node, acquire("b", HOUR, DurationMs(600_000))).await;
-    let (place, _) = next_settlement(&mut notices).await;
-    assert_eq!(place, queued.position);
+    let (wait_position, _) = next_settlement(&mut notices).await;
+    assert_eq!(wait_position, queued.position);
     assert!(
         requested_at.elapsed() >= TTL,
         "the lease expired only {:?} after it was requested",
@@ -293,12 +293,15 @@ async fn every_node_reports_expiry_of_leases_and_waits() {
 
     // The lease and the wait must expire without any further request.
     for (index, notices) in receivers.iter_mut().enumerate() {
-        let (place, reply) = next_settlement(notices).await;
-        assert_eq!(place, short_wait.position, "node {index}: the wait of 50 ms ends first");
+        let (wait_position, reply) = next_settlement(notices).await;
+        assert_eq!(
+            wait_position, short_wait.position,
+            "node {index}: the wait of 50 ms ends first"
+        );
         assert!(matches!(reply.outcome, Err(Refusal::Held { .. })), "{reply:?}");
 
-        let (place, reply) = next_settlement(notices).await;
-        assert_eq!(place, queued.position);
+        let (wait_position, reply) = next_settlement(notices).await;
+        assert_eq!(wait_position, queued.position);
         let fence = expect_granted(&reply);
         assert!(fence.0 > queued.position.0, "the fence must exceed the request's position");
 
@@ -328,8 +331,8 @@ async fn new_leader_expires_leases_granted_by_old_leader() {
 
     let leader = cluster.leader().await;
     drop(cluster.nodes.remove(leader));
-    let (place, reply) = next_settlement(&mut notices).await;
-    assert_eq!(place, queued.position);
+    let (wait_position, reply) = next_settlement(&mut notices).await;
+    assert_eq!(wait_position, queued.position);
     expect_granted(&reply);
     assert!(requested_at.elapsed() > Duration::from_millis(1_000), "the lease expired early");
     cluster.stop().await;

@@ -69,17 +69,17 @@ async fn level_rises_once_all_members_support_it_and_persists() {
     }
 
     // A learner limits the level just as a voter does.
-    let (slot, starting) = start_empty_node(1).await;
+    let (slot, startup) = start_empty_node(1).await;
     add_learner(&cluster, &slot).await.unwrap();
-    let learner = starting.await.unwrap();
+    let learner = startup.await.unwrap();
     cluster.restart_with_seams(2, with_max_level(3)).await;
     wait_for_level(&cluster, 1).await;
 
-    let leader = cluster.nodes[cluster.leader().await].status();
-    let known = leader.members.iter().map(|member| member.health.level);
-    assert_eq!(known.max(), Some(Some(3)), "{:?}", leader.members);
+    let leader_status = cluster.nodes[cluster.leader().await].status();
+    let member_levels = leader_status.members.iter().map(|member| member.health.level);
+    assert_eq!(member_levels.max(), Some(Some(3)), "{:?}", leader_status.members);
     let member_level =
-        |id| leader.members.iter().find(|member| member.id == id).unwrap().health.level;
+        |id| leader_status.members.iter().find(|member| member.id == id).unwrap().health.level;
     assert_eq!(member_level(learner.id()), Some(1));
 
     cluster.nodes[cluster.leader().await].remove(learner.id(), test_deadline()).await.unwrap();
@@ -95,9 +95,9 @@ async fn level_rises_once_all_members_support_it_and_persists() {
 
     let leader = cluster.leader().await;
     cluster.nodes[leader].rebase().await.unwrap();
-    let (slot, starting) = start_empty_node(3).await;
+    let (slot, startup) = start_empty_node(3).await;
     add_learner(&cluster, &slot).await.unwrap();
-    let new_node = starting.await.unwrap();
+    let new_node = startup.await.unwrap();
     new_node.wait_ready(test_deadline()).await.unwrap();
     assert!(new_node.status().base.is_some(), "it was not sent a base file");
     assert_eq!(new_node.status().level, Level(3));
@@ -110,18 +110,22 @@ async fn node_below_cluster_level_cannot_join() {
     let cluster = Cluster::start_with_seams(1, with_max_level(2)).await;
     wait_for_level(&cluster, 2).await;
 
-    let (slot, starting) = start_empty_node(1).await;
+    let (slot, startup) = start_empty_node(1).await;
     let message = add_learner(&cluster, &slot).await.unwrap_err();
     assert!(message.contains("knows levels up to 1, and level 2 is in force"), "{message}");
     assert!(message.contains("the release that the members run"), "{message}");
     assert!(!slot.dir.path().join("data/STAMP").exists(), "the node was given an identity");
     assert_eq!(cluster.nodes[0].status().members.len(), 1);
-    starting.abort();
+    startup.abort();
     cluster.stop().await;
 }
 
 /// Starts the node at `index` as a release that supports levels up to `level`.
-async fn start(cluster: &Cluster, index: usize, level: u32) -> Result<Node, StartError> {
+async fn start_with_max_level(
+    cluster: &Cluster,
+    index: usize,
+    level: u32,
+) -> Result<Node, StartError> {
     let mut config = cluster.slots[index].config();
     config.bootstrap_expect = cluster.slots.len();
     config.join = cluster.peer_addresses();
@@ -131,14 +135,14 @@ async fn start(cluster: &Cluster, index: usize, level: u32) -> Result<Node, Star
         match Node::start(config.clone(), seams).await {
             // A task of the stopped node may still hold the directory lock.
             Err(StartError::InUse(_)) => poll_delay(deadline).await,
-            started => return started,
+            start_result => return start_result,
         }
     }
 }
 
 /// Returns why a node fails, either when it opens its state or when it replays its log.
-async fn failure_message(started: Result<Node, StartError>) -> String {
-    let node = match started {
+async fn failure_message(start_result: Result<Node, StartError>) -> String {
+    let node = match start_result {
         Ok(node) => node,
         Err(error) => {
             let mut message = error.to_string();
@@ -173,12 +177,12 @@ async fn downgraded_member_stops_with_clear_error() {
         }
         drop(node);
 
-        let message = failure_message(start(&cluster, index, 1).await).await;
+        let message = failure_message(start_with_max_level(&cluster, index, 1).await).await;
         assert!(message.contains("level 2 is in force"), "crash: {crash}: {message}");
         assert!(message.contains("start the release that the other members run"), "{message}");
 
         // With a release that knows the level the node works again.
-        let node = start(&cluster, index, 3).await.unwrap();
+        let node = start_with_max_level(&cluster, index, 3).await.unwrap();
         node.wait_ready(test_deadline()).await.unwrap();
         cluster.nodes.insert(index, node);
     }

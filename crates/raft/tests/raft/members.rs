@@ -19,8 +19,8 @@ async fn start_empty_node() -> (NodeSlot, tokio::task::JoinHandle<Node>) {
     let mut config = slot.config();
     config.bootstrap_expect = 0;
     let seams = slot.seams(Some(listener));
-    let starting = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
-    (slot, starting)
+    let startup = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
+    (slot, startup)
 }
 
 async fn add_learner(cluster: &Cluster, slot: &NodeSlot) -> u64 {
@@ -56,9 +56,9 @@ async fn learner_catches_up_from_base_file_and_is_promoted() {
         poll_delay(deadline).await;
     }
 
-    let (slot, starting) = start_empty_node().await;
+    let (slot, startup) = start_empty_node().await;
     let id = add_learner(&cluster, &slot).await;
-    let node = starting.await.unwrap();
+    let node = startup.await.unwrap();
     assert_eq!(node.id(), id);
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(20));
@@ -85,16 +85,16 @@ async fn cluster_keeps_serving_after_member_removal() {
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
 
     let leader = cluster.leader().await;
-    let gone = (leader + 1) % 3;
-    let id = cluster.nodes[gone].id();
+    let removed_index = (leader + 1) % 3;
+    let id = cluster.nodes[removed_index].id();
     cluster.nodes[leader].remove(id, test_deadline()).await.unwrap();
-    cluster.nodes[gone].shutdown().await;
+    cluster.nodes[removed_index].shutdown().await;
 
     let node = cluster.nodes[leader].clone();
     assert!(node.status().members.iter().all(|member| member.id != id));
     let (rotate, _) = family.rotate();
     propose_with_retry(&node, rotate).await;
-    cluster.nodes.remove(gone);
+    cluster.nodes.remove(removed_index);
     cluster.stop().await;
 }
 
@@ -167,7 +167,7 @@ async fn new_leader_completes_interrupted_membership_change() {
     let leader = cluster.nodes[leader_index].clone();
     let removed = cluster.nodes[(leader_index + 1) % 4].id();
     let others: Vec<_> = (0..4).filter(|other| *other != leader_index).collect();
-    let removing = tokio::spawn(async move { leader.remove(removed, test_deadline()).await });
+    let removal_task = tokio::spawn(async move { leader.remove(removed, test_deadline()).await });
     let deadline = test_deadline();
     while !others.iter().any(|other| cluster.nodes[*other].status().changing) {
         poll_delay(deadline).await;
@@ -177,20 +177,20 @@ async fn new_leader_completes_interrupted_membership_change() {
     // trip.
     let leader_addr = cluster.slots[leader_index].addr.as_str();
     let links = others.iter().map(|other| cluster.slots[*other].addr.as_str());
-    network.cut(links.flat_map(|other| [(leader_addr, other), (other, leader_addr)]));
-    removing.abort();
-    let gone = cluster.nodes.remove(leader_index);
+    network.block(links.flat_map(|other| [(leader_addr, other), (other, leader_addr)]));
+    removal_task.abort();
+    let old_leader = cluster.nodes.remove(leader_index);
 
     let deadline = test_deadline();
-    let settled = |node: &Node| {
+    let is_change_complete = |node: &Node| {
         let status = node.status();
         !status.changing && status.members.len() == 3 && status.leader.is_some()
     };
-    while cluster.nodes.iter().filter(|node| settled(node)).count() < 2 {
+    while cluster.nodes.iter().filter(|node| is_change_complete(node)).count() < 2 {
         poll_delay(deadline).await;
     }
 
-    drop(gone);
+    drop(old_leader);
     network.heal();
     cluster.stop().await;
 }
@@ -198,14 +198,14 @@ async fn new_leader_completes_interrupted_membership_change() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_voter_is_promoted_after_leader_change() {
     let mut cluster = Cluster::start(3).await;
-    let (slot, starting) = start_empty_node().await;
+    let (slot, startup) = start_empty_node().await;
     let leader_index = cluster.leader().await;
     let id = add_voter(cluster.nodes[leader_index].clone(), slot.addr.clone()).await;
 
     // Drop the leader without a shutdown, so that it can't transfer leadership.
     drop(cluster.nodes.remove(leader_index));
 
-    let node = starting.await.unwrap();
+    let node = startup.await.unwrap();
     let deadline = test_deadline();
     while !node.status().members.iter().any(|member| member.id == id && member.voter) {
         poll_delay(deadline).await;
@@ -234,29 +234,29 @@ async fn add_with_lost_leader(
     config.timers = Timers::REGIONS;
     let mut seams = slot.seams(Some(listener));
     network.attach(&slot.addr, &mut seams);
-    let starting = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
+    let startup = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
 
     let leader_index = cluster.leader().await;
     let leader = cluster.nodes[leader_index].clone();
-    let adding = tokio::spawn(add_voter(leader, slot.addr.clone()));
+    let add_task = tokio::spawn(add_voter(leader, slot.addr.clone()));
     let deadline = test_deadline();
     while !is_written(&cluster.nodes[leader_index].status().members) {
         poll_delay(deadline).await;
     }
 
-    let lost = (cluster.slots.remove(leader_index), cluster.nodes.remove(leader_index));
+    let old_leader = (cluster.slots.remove(leader_index), cluster.nodes.remove(leader_index));
     // Isolate the new node together with the old leader, so that the new node can't be elected.
     let links = cluster.slots.iter().flat_map(|other| {
-        let isolated = [&lost.0, &slot].into_iter();
+        let isolated = [&old_leader.0, &slot].into_iter();
         isolated.flat_map(|source| [(&*source.addr, &*other.addr), (&*other.addr, &*source.addr)])
     });
-    network.cut(links);
+    network.block(links);
 
     cluster.leader().await;
-    adding.abort();
-    drop(lost);
+    add_task.abort();
+    drop(old_leader);
     network.heal();
-    (cluster, slot, starting.await.unwrap())
+    (cluster, slot, startup.await.unwrap())
 }
 
 /// Adds a voter, retrying on failure as an operator would.
@@ -296,13 +296,13 @@ async fn a_node_can_be_added_again_if_its_addition_was_lost_with_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn promotion_lost_in_failover_is_retried() {
-    let promoted =
+    let is_promoted =
         |members: &[MemberStatus]| members.iter().filter(|member| member.voter).count() == 4;
-    let (cluster, _place, node) = add_with_lost_leader(promoted).await;
+    let (cluster, _slot, node) = add_with_lost_leader(is_promoted).await;
     // The new node may still have the lost promotion in its log, so check the leader first.
     let leader = cluster.nodes[cluster.leader().await].clone();
     let deadline = test_deadline();
-    while !promoted(&leader.status().members) {
+    while !is_promoted(&leader.status().members) {
         poll_delay(deadline).await;
     }
     wait_until_voter(&node).await;
@@ -317,16 +317,16 @@ async fn removed_node_reports_removal_and_starts_no_election() {
     let stopped = (leader_index + 2) % 4;
 
     cluster.nodes[stopped].shutdown().await;
-    for gone in [stopped, running] {
-        let id = cluster.nodes[gone].id();
+    for removed_index in [stopped, running] {
+        let id = cluster.nodes[removed_index].id();
         cluster.nodes[leader_index].remove(id, test_deadline()).await.unwrap();
     }
     let term = cluster.nodes[leader_index].status().term;
 
     // One node learns of its removal while running, the other at its restart.
     cluster.restart(stopped).await;
-    for gone in [running, stopped] {
-        let node = &cluster.nodes[gone];
+    for removed_index in [running, stopped] {
+        let node = &cluster.nodes[removed_index];
         let mut health = node.health();
         let removed = health.wait_for(|health| matches!(health, Health::Removed(_)));
         let removed = tokio::time::timeout(TEST_TIMEOUT, removed)

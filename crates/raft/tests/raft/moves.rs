@@ -125,16 +125,16 @@ async fn copy_failure_reason(cluster: &Cluster, data: &Path) -> String {
     let mut config = cluster.slots[0].config();
     config.data_dir = data.to_owned();
     config.peer_addr = listener.local_addr().unwrap().to_string();
-    let copied = Node::start(config, cluster.slots[0].seams(Some(listener))).await.unwrap();
+    let node = Node::start(config, cluster.slots[0].seams(Some(listener))).await.unwrap();
 
     let deadline = test_deadline();
     let reason = loop {
-        if let Health::Failed(reason) = copied.status().health {
+        if let Health::Failed(reason) = node.status().health {
             break reason.to_string();
         }
         poll_delay(deadline).await;
     };
-    copied.shutdown().await;
+    node.shutdown().await;
     reason
 }
 
@@ -143,30 +143,30 @@ async fn copied_data_directory_cannot_replace_its_node() {
     let mut cluster = Cluster::start(3).await;
     create_tenant_and_family(&cluster.nodes[0]).await;
 
-    let copied = (cluster.leader().await + 1) % 3;
-    cluster.nodes[copied].shutdown().await;
-    let slot = &cluster.slots[copied];
+    let index = (cluster.leader().await + 1) % 3;
+    cluster.nodes[index].shutdown().await;
+    let slot = &cluster.slots[index];
     let data = slot.config().data_dir;
     let scratch = tempfile::TempDir::new().unwrap();
-    let old = scratch.path().join("old");
-    copy_dir(&data, &old);
-    cluster.restart(copied).await;
-    cluster.nodes[copied].wait_ready(test_deadline()).await.unwrap();
+    let stale_copy = scratch.path().join("old");
+    copy_dir(&data, &stale_copy);
+    cluster.restart(index).await;
+    cluster.nodes[index].wait_ready(test_deadline()).await.unwrap();
 
     // The copy is refused: the original node is running, and its peers know that it has restarted
     // since the copy was made.
-    let reason = copy_failure_reason(&cluster, &old).await;
+    let reason = copy_failure_reason(&cluster, &stale_copy).await;
     assert!(reason.contains("copy of"), "{reason}");
 
     // The copy is refused again, even when the original is stopped.
-    cluster.nodes[copied].shutdown().await;
+    cluster.nodes[index].shutdown().await;
 
-    let reason = copy_failure_reason(&cluster, &old).await;
+    let reason = copy_failure_reason(&cluster, &stale_copy).await;
     assert!(reason.contains("an old copy"), "{reason}");
 
     // The original directory still works.
-    cluster.restart(copied).await;
-    cluster.nodes[copied].wait_ready(test_deadline()).await.unwrap();
+    cluster.restart(index).await;
+    cluster.nodes[index].wait_ready(test_deadline()).await.unwrap();
     cluster.stop().await;
 }
 

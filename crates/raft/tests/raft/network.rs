@@ -41,12 +41,12 @@ enum Traffic {
 pub struct Network {
     /// The one-way latency.
     delay: Duration,
-    cuts: Arc<watch::Sender<BTreeSet<Route>>>,
+    blocked_routes: Arc<watch::Sender<BTreeSet<Route>>>,
 }
 
 impl Network {
     pub fn new(round_trip: Duration) -> Self {
-        Self { delay: round_trip / 2, cuts: Arc::default() }
+        Self { delay: round_trip / 2, blocked_routes: Arc::default() }
     }
 
     /// Configures `seams` so that the node at `address` connects to its peers through this network.
@@ -57,31 +57,31 @@ impl Network {
     }
 
     /// Blocks all traffic for the given `(from, to)` pairs.
-    pub fn cut<'a>(&self, routes: impl IntoIterator<Item = (&'a str, &'a str)>) {
+    pub fn block<'a>(&self, routes: impl IntoIterator<Item = (&'a str, &'a str)>) {
         let routes = routes.into_iter().flat_map(|(from, to)| {
             [Traffic::Requests, Traffic::Responses]
                 .map(|traffic| (from.to_owned(), to.to_owned(), traffic))
         });
-        self.cuts.send_modify(|cuts| cuts.extend(routes));
+        self.blocked_routes.send_modify(|blocked| blocked.extend(routes));
     }
 
     /// Unblocks responses from `from` to `to`, including those to requests sent before the
     /// partition.
     pub fn allow_responses(&self, from: &str, to: &str) {
         let route = (from.to_owned(), to.to_owned(), Traffic::Responses);
-        self.cuts.send_modify(|cuts| {
-            cuts.remove(&route);
+        self.blocked_routes.send_modify(|blocked| {
+            blocked.remove(&route);
         });
     }
 
     /// Heals all partitions.
     pub fn heal(&self) {
-        self.cuts.send_modify(BTreeSet::clear);
+        self.blocked_routes.send_modify(BTreeSet::clear);
     }
 
     async fn wait_until_open(&self, route: &Route) {
         // The wait can't fail, because `self` keeps the channel's sender alive.
-        let _ = self.cuts.subscribe().wait_for(|cuts| !cuts.contains(route)).await;
+        let _ = self.blocked_routes.subscribe().wait_for(|blocked| !blocked.contains(route)).await;
     }
 
     async fn connect(
@@ -96,15 +96,15 @@ impl Network {
 
         let stream = TcpStream::connect(&remote_addr).await?;
         stream.set_nodelay(true)?;
-        let (reads, writes) = stream.into_split();
+        let (socket_reader, socket_writer) = stream.into_split();
 
         // The node gets one end of an in-memory pipe. Two tasks relay between the other end and the
         // socket.
-        let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-        let (far_reads, far_writes) = tokio::io::split(far);
-        tokio::spawn(self.clone().relay(requests, far_reads, writes));
-        tokio::spawn(self.relay(responses, reads, far_writes));
-        Ok(near)
+        let (node_end, relay_end) = tokio::io::duplex(BUFFER_BYTES);
+        let (pipe_reader, pipe_writer) = tokio::io::split(relay_end);
+        tokio::spawn(self.clone().relay(requests, pipe_reader, socket_writer));
+        tokio::spawn(self.relay(responses, socket_reader, pipe_writer));
+        Ok(node_end)
     }
 
     /// Copies bytes from `input` to `output` until either is closed. Adds the network's latency,
@@ -161,7 +161,7 @@ impl Service<Uri> for NetworkConnector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let remote_addr = uri.authority().unwrap().to_string();
-        let connected = self.network.clone().connect(self.local_addr.clone(), remote_addr);
-        Box::pin(async move { connected.await.map(TokioIo::new) })
+        let connect_future = self.network.clone().connect(self.local_addr.clone(), remote_addr);
+        Box::pin(async move { connect_future.await.map(TokioIo::new) })
     }
 }

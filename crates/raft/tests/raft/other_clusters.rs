@@ -40,10 +40,10 @@ async fn all_members_persist_detection_of_older_cluster() {
 
     // The operator lifts the restriction by listing the older cluster in `other_clusters`.
     for index in 0..3 {
-        let accepted = duplicate.try_restart_with_config(index, |config, _| {
+        let restart = duplicate.try_restart_with_config(index, |config, _| {
             config.other_clusters = vec![older.cluster()];
         });
-        accepted.await.unwrap();
+        restart.await.unwrap();
     }
 
     for node in &duplicate.nodes {
@@ -72,8 +72,8 @@ async fn logins_stay_refused_while_detecting_member_restarts() {
 
     // Restart the member that detected the older cluster. The other two must keep refusing logins.
     younger.try_restart_with_config(0, join_older).await.unwrap();
-    let restarted = Instant::now();
-    while restarted.elapsed() < Duration::from_millis(2_500) {
+    let restarted_at = Instant::now();
+    while restarted_at.elapsed() < Duration::from_millis(2_500) {
         for node in &younger.nodes[1..] {
             let login = node.propose(Family::new().create(), test_deadline()).await;
             assert!(matches!(login, Err(ProposeError::OlderCluster { .. })), "{login:?}");

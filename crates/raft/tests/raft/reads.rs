@@ -45,24 +45,26 @@ async fn stale_responses_do_not_confirm_leadership() {
     .await;
     let addresses = cluster.peer_addresses();
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
-    let old = cluster.leader().await;
-    let follower = (old + 1) % 3;
-    let other = (old + 2) % 3;
-    let [leader, follower_addr, other_addr] =
-        [old, follower, other].map(|index| addresses[index].as_str());
+    let old_leader = cluster.leader().await;
+    let follower = (old_leader + 1) % 3;
+    let other = (old_leader + 2) % 3;
+    let [leader_addr, follower_addr, other_addr] =
+        [old_leader, follower, other].map(|index| addresses[index].as_str());
 
     // Both followers append an entry, but their responses are delayed.
-    network.cut([(follower_addr, leader), (other_addr, leader)]);
-    let last = cluster.nodes[old].status().last_log;
-    let node = &cluster.nodes[old];
+    network.block([(follower_addr, leader_addr), (other_addr, leader_addr)]);
+    let last_index = cluster.nodes[old_leader].status().last_log;
+    let node = &cluster.nodes[old_leader];
     let pending = node.propose(Family::new().create(), test_deadline());
     let scenario = async {
         let deadline = test_deadline();
-        while [follower, other].iter().any(|index| cluster.nodes[*index].status().last_log <= last)
+        while [follower, other]
+            .iter()
+            .any(|index| cluster.nodes[*index].status().last_log <= last_index)
         {
             poll_delay(deadline).await;
         }
-        network.cut([(leader, follower_addr), (leader, other_addr)]);
+        network.block([(leader_addr, follower_addr), (leader_addr, other_addr)]);
 
         // The followers elect a new leader, which applies a rotation.
         let (rotate, _) = family.rotate();
@@ -70,22 +72,22 @@ async fn stale_responses_do_not_confirm_leadership() {
 
         // Start a read at the old leader, and then deliver the delayed responses one by one.
         let committed = node.status().committed;
-        let reading = read(node, &family, Consistency::Linearizable);
+        let read_future = read(node, &family, Consistency::Linearizable);
         let release_responses = async {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            network.allow_responses(follower_addr, leader);
+            network.allow_responses(follower_addr, leader_addr);
             // The first response lets the old leader commit the entry. It then sends the new commit
             // index to the other follower, in a request without entries.
             while node.status().committed <= committed {
                 poll_delay(deadline).await;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
-            network.allow_responses(other_addr, leader);
+            network.allow_responses(other_addr, leader_addr);
             tokio::time::sleep(Duration::from_millis(100)).await;
             network.heal();
         };
 
-        let (read, ()) = tokio::join!(reading, release_responses);
+        let (read, ()) = tokio::join!(read_future, release_responses);
         assert_eq!(read.unwrap().generation, Generation(1), "the read missed a rotation");
     };
     let (_, ()) = tokio::join!(pending, scenario);
@@ -102,14 +104,14 @@ async fn node_without_quorum_serves_only_reads_within_staleness_bound() {
         node.shutdown().await;
     }
     let survivor = &cluster.nodes[0];
-    let short_limit = || Instant::now() + Duration::from_millis(500);
-    let refused = survivor.read_point(Consistency::Linearizable, short_limit()).await;
+    let short_deadline = || Instant::now() + Duration::from_millis(500);
+    let refused = survivor.read_point(Consistency::Linearizable, short_deadline()).await;
     assert!(matches!(refused, Err(ReadError::DeadlineExceeded { .. })), "{refused:?}");
 
-    let old =
+    let stale_point =
         survivor.read_point(Consistency::Bounded(Duration::from_secs(3600)), test_deadline()).await;
-    let age = old.unwrap().age.unwrap();
-    let refused = survivor.read_point(Consistency::Bounded(age / 2), short_limit()).await;
+    let age = stale_point.unwrap().age.unwrap();
+    let refused = survivor.read_point(Consistency::Bounded(age / 2), short_deadline()).await;
     assert!(matches!(refused, Err(ReadError::DeadlineExceeded { .. })), "{refused:?}");
     survivor.shutdown().await;
 }
@@ -118,17 +120,17 @@ async fn node_without_quorum_serves_only_reads_within_staleness_bound() {
 async fn bounded_reads_trigger_background_refresh() {
     let cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
-    let hour = Consistency::Bounded(Duration::from_secs(3_600));
+    let within_an_hour = Consistency::Bounded(Duration::from_secs(3_600));
     let reader = &cluster.nodes[2];
 
     // Only the first read waits for a confirmed read index. Later reads are within the staleness
     // bound, so only a background task can make their age drop.
-    reader.read_point(hour, test_deadline()).await.unwrap();
+    reader.read_point(within_an_hour, test_deadline()).await.unwrap();
     let written = propose_ok(&cluster.nodes[1], family.rotate().0).await;
 
-    let refreshed = async {
+    let wait_for_refresh = async {
         loop {
-            let point = reader.read_point(hour, test_deadline()).await.unwrap();
+            let point = reader.read_point(within_an_hour, test_deadline()).await.unwrap();
             let age = point.age.unwrap();
             if point.position >= written.position && age < Duration::from_millis(100) {
                 break;
@@ -136,7 +138,9 @@ async fn bounded_reads_trigger_background_refresh() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout_at(test_deadline(), refreshed).await.expect("no background refresh");
+    tokio::time::timeout_at(test_deadline(), wait_for_refresh)
+        .await
+        .expect("no background refresh");
     cluster.stop().await;
 }
 
@@ -157,11 +161,11 @@ async fn each_waiting_rotation_times_out_at_its_own_deadline() {
     };
 
     let short_requests = async {
-        let short_limit = Duration::from_millis(200);
-        rotate("first short", short_limit).await;
+        let short_timeout = Duration::from_millis(200);
+        rotate("first short", short_timeout).await;
         // The first short request has timed out, so a read is being confirmed. The next request
         // queues behind that read.
-        rotate("second short", short_limit).await;
+        rotate("second short", short_timeout).await;
     };
 
     tokio::join!(rotate("long", Duration::from_secs(4)), short_requests);

@@ -112,16 +112,17 @@ async fn recovery_creates_new_cluster_without_modifying_source() {
     new_family(&node).await;
 
     // A node of the lost cluster restarts, and tries to join at the new cluster's address.
-    let old = cluster.slots.iter().find(|slot| slot.config().data_dir != source.data_dir).unwrap();
-    let mut config = old.config();
+    let old_slot =
+        cluster.slots.iter().find(|slot| slot.config().data_dir != source.data_dir).unwrap();
+    let mut config = old_slot.config();
     config.join = vec![node.status().members[0].member.peer_addr.clone()];
-    let old = Node::start(config, old.seams(None)).await.unwrap();
-    assert_eq!(old.cluster(), recovery.cluster);
+    let old_node = Node::start(config, old_slot.seams(None)).await.unwrap();
+    assert_eq!(old_node.cluster(), recovery.cluster);
     propose_with_retry(&node, family.rotate().0).await;
     assert_eq!(node.status().members.len(), 1, "the old node must not be admitted");
-    assert!(!old.status().ready());
+    assert!(!old_node.status().ready());
 
-    old.shutdown().await;
+    old_node.shutdown().await;
     node.shutdown().await;
 }
 

@@ -28,8 +28,8 @@ async fn idle_high_latency_cluster_keeps_accepting_writes() {
     // Stay idle for several leader leases of 400 ms each.
     sleep(Duration::from_millis(1_500)).await;
     for node in &cluster.nodes {
-        let family = new_family(node);
-        timeout(Duration::from_secs(5), family)
+        let creation = new_family(node);
+        timeout(Duration::from_secs(5), creation)
             .await
             .expect("the write should be accepted after the idle period");
     }
@@ -54,16 +54,17 @@ async fn forwarded_write_gets_reply_from_new_leader_after_crash() {
         other.read_point(Consistency::Linearizable, test_deadline()).await.unwrap().position;
 
     // Block the leader's replies, and wait until the other follower has applied the write.
-    network.cut([(&*cluster.slots[old_leader].addr, &*cluster.slots[(old_leader + 1) % 3].addr)]);
+    network.block([(&*cluster.slots[old_leader].addr, &*cluster.slots[(old_leader + 1) % 3].addr)]);
     let create = Family::new().create();
-    let proposed = tokio::spawn(async move { forwarder.propose(create, test_deadline()).await });
+    let proposal_task =
+        tokio::spawn(async move { forwarder.propose(create, test_deadline()).await });
     let deadline = test_deadline();
     while other.status().position <= applied {
         poll_delay(deadline).await;
     }
 
     drop(cluster.nodes.remove(old_leader));
-    let reply = proposed.await.unwrap().expect("the new leader should know the outcome");
+    let reply = proposal_task.await.unwrap().expect("the new leader should know the outcome");
     assert!(matches!(reply.outcome, Ok(Done::FamilyCreated(_))), "{reply:?}");
     network.heal();
     cluster.stop().await;
@@ -105,10 +106,10 @@ async fn leader_without_quorum_does_not_block_election() {
 
         // Nodes are numbered from the old leader, which is node 0. Node 1 is isolated. Node 2
         // reaches the old leader and nodes 3 and 4.
-        let cuts = [(0, 3), (0, 4), (1, 0), (1, 2), (1, 3), (1, 4)];
-        network.cut(cuts.into_iter().flat_map(|(a, b)| both_directions(a, b)));
+        let blocked_links = [(0, 3), (0, 4), (1, 0), (1, 2), (1, 3), (1, 4)];
+        network.block(blocked_links.into_iter().flat_map(|(a, b)| both_directions(a, b)));
         if one_way {
-            network.cut([(address(2), address(0))]);
+            network.block([(address(2), address(0))]);
         }
 
         propose_with_retry(&cluster.nodes[index(3)], Family::new().create()).await;
@@ -125,14 +126,15 @@ async fn a_follower_that_reaches_only_the_leader_serves_reads() {
     let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
     let leader = cluster.leader().await;
     let address = |n: usize| cluster.slots[(leader + n) % 5].addr.as_str();
-    network.cut((2..5).map(|other| (address(1), address(other))));
+    network.block((2..5).map(|other| (address(1), address(other))));
 
     for round in 1..=3 {
         let (rotate, next) = family.rotate();
         propose_with_retry(&cluster.nodes[leader], rotate).await;
         family.head = next;
-        let found = read(&cluster.nodes[(leader + 1) % 5], &family, Consistency::Linearizable);
-        assert_eq!(found.await.unwrap().generation.0, round);
+        let read_future =
+            read(&cluster.nodes[(leader + 1) % 5], &family, Consistency::Linearizable);
+        assert_eq!(read_future.await.unwrap().generation.0, round);
     }
     network.heal();
     cluster.stop().await;
@@ -155,7 +157,7 @@ async fn successive_follower_partitions_do_not_depose_leader() {
     let address = |n: usize| cluster.slots[(leader + n) % 3].addr.as_str();
 
     for follower in [1, 2] {
-        network.cut([(address(0), address(follower))]);
+        network.block([(address(0), address(follower))]);
         sleep(Timers::REGIONS.election_max).await;
         network.heal();
         new_family(&cluster.nodes[(leader + follower) % 3]).await;

@@ -35,12 +35,12 @@ async fn rotation_through_any_node_is_visible_on_others() {
 
 /// Presents one token `callers` times at once, spread over the nodes. Asserts that exactly one call
 /// rotates it, and that few of the calls are proposed.
-async fn stampede(nodes: &[jeton_raft::Node], callers: usize) {
+async fn assert_concurrent_rotations_collapse(nodes: &[jeton_raft::Node], callers: usize) {
     let family = create_tenant_and_family(&nodes[0]).await;
-    let commands = |nodes: &[jeton_raft::Node]| -> u64 {
+    let count_proposed = |nodes: &[jeton_raft::Node]| -> u64 {
         nodes.iter().map(|node| node.status().commands).sum()
     };
-    let before = commands(nodes);
+    let proposed_before = count_proposed(nodes);
 
     let calls = (0..callers).map(|i| {
         let node = nodes[i % nodes.len()].clone();
@@ -54,13 +54,13 @@ async fn stampede(nodes: &[jeton_raft::Node], callers: usize) {
     for call in calls {
         let reply = call.await.unwrap().unwrap();
         match reply.outcome {
-            Ok(Done::Rotated(new)) => {
+            Ok(Done::Rotated(rotation)) => {
                 rotated += 1;
-                assert_eq!(new.generation, Generation(1));
+                assert_eq!(rotation.generation, Generation(1));
             }
-            Ok(Done::Replayed(old)) => {
-                assert_eq!(old.rotated.generation, Generation(1));
-                successors.insert(old.successor.0);
+            Ok(Done::Replayed(replay)) => {
+                assert_eq!(replay.rotated.generation, Generation(1));
+                successors.insert(replay.successor.0);
             }
             other => panic!("{other:?}"),
         }
@@ -68,14 +68,14 @@ async fn stampede(nodes: &[jeton_raft::Node], callers: usize) {
 
     assert_eq!(rotated, 1, "exactly one caller rotates");
     assert_eq!(successors.len(), 1, "all replays must return the same successor");
-    let proposed = commands(nodes) - before;
+    let proposed = count_proposed(nodes) - proposed_before;
     assert!(proposed < callers as u64 / 10, "{proposed} commands for {callers} callers");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_rotations_are_collapsed_on_one_node() {
     let (_slot, node) = start_single_node().await;
-    stampede(std::slice::from_ref(&node), 1_000).await;
+    assert_concurrent_rotations_collapse(std::slice::from_ref(&node), 1_000).await;
     node.shutdown().await;
 }
 
@@ -112,13 +112,13 @@ async fn duplicates_of_pending_rotation_share_one_command() {
     let (_slot, node) =
         start_single_node_with_seams(|seams| seams.events = Some(Arc::clone(&barrier) as _)).await;
     let family = create_tenant_and_family(&node).await;
-    let bystander = new_family(&node).await;
+    let other_family = new_family(&node).await;
     let before = node.status();
 
     *barrier.is_closed.lock() = true;
     let (sender, mut replies) = mpsc::unbounded_channel();
     let sink: Arc<dyn ReplySink> = Arc::new(ReplyChannel(sender));
-    let revoke = RevokeFamily { family: bystander.id, reason: None };
+    let revoke = RevokeFamily { family: other_family.id, reason: None };
     let revoke = command(Operation::RevokeFamily(revoke));
     node.submit(revoke, Instant::now(), test_deadline(), 0, Arc::clone(&sink));
 
@@ -152,7 +152,7 @@ async fn duplicates_of_pending_rotation_share_one_command() {
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_rotations_are_collapsed_on_three_nodes() {
     let cluster = Cluster::start(3).await;
-    stampede(&cluster.nodes, 1_000).await;
+    assert_concurrent_rotations_collapse(&cluster.nodes, 1_000).await;
     cluster.stop().await;
 }
 

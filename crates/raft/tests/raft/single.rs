@@ -87,12 +87,12 @@ async fn unknown_token_is_refused_without_log_entry() {
     let (_slot, node) = start_single_node().await;
     propose_ok(&node, create_tenant(0)).await;
 
-    let commands = node.status().commands;
+    let proposed_before = node.status().commands;
     let (rotate, _) = Family::new().rotate();
     let reply = node.propose(rotate, test_deadline()).await.unwrap();
     assert_eq!(reply.outcome, Err(Refusal::NotFound));
 
-    let proposed = node.status().commands - commands;
+    let proposed = node.status().commands - proposed_before;
     assert!(proposed <= 2, "only digests and sweeps were proposed, not {proposed} commands");
     node.shutdown().await;
 }

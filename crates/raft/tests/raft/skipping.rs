@@ -20,9 +20,9 @@ use crate::harness::{
 /// can delay the panic by holding the write lock. Unlike a planted fault, which affects the whole
 /// process, the sink is installed per node, so other nodes can survive.
 #[derive(Default)]
-struct FatalErasures(RwLock<()>);
+struct PanicOnErasure(RwLock<()>);
 
-impl EventSink for FatalErasures {
+impl EventSink for PanicOnErasure {
     fn event(&self, event: Event) {
         if event.erases {
             drop(self.0.read());
@@ -44,14 +44,14 @@ fn revocation(family: &Family) -> Command {
 
 /// Submits commands concurrently, and waits until their entry is committed.
 async fn commit(node: &Node, commands: Vec<Command>) {
-    let before = node.status().last_log;
+    let last_index_before = node.status().last_log;
     let deadline = test_deadline();
     let proposer = node.clone();
     tokio::spawn(async move {
         join_all(commands.into_iter().map(|command| proposer.propose(command, deadline))).await
     });
 
-    while node.status().committed <= before {
+    while node.status().committed <= last_index_before {
         poll_delay(deadline).await;
     }
 }
@@ -138,13 +138,13 @@ async fn skipping_acknowledged_command_requires_force() {
     let index = logout.position.0 >> Position::PLACE_BITS;
     let scratch = tempfile::tempdir().unwrap();
     let mut ids: Vec<CommandId> = Vec::new();
-    let list = |CommandInfo { summary, .. }| {
+    let collect_command = |CommandInfo { summary, .. }| {
         ids.extend(summary.may_revoke.then_some(summary.id));
         // Continue the scan.
         true
     };
     let inspection = Inspection::open(&dir, scratch.path(), &OperatorKeys::default());
-    inspection.unwrap().commands(index, index + 1, list).unwrap();
+    inspection.unwrap().commands(index, index + 1, collect_command).unwrap();
 
     let refused = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
     assert!(refused.contains("already applied") && refused.contains(":force"), "{refused}");
@@ -168,11 +168,11 @@ async fn skipping_acknowledged_command_requires_force() {
 #[tokio::test]
 #[allow(clippy::await_holding_lock, reason = "only the applying threads wait for it")]
 async fn members_and_offline_tools_skip_only_listed_commands() {
-    let fault = Arc::new(FatalErasures::default());
-    let fatal = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
+    let fault = Arc::new(PanicOnErasure::default());
+    let panicking_sink = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
     let mut cluster = Cluster::start_with_config(3, |_, config, seams| {
         config.runtime_threads = 0;
-        seams.events = fatal();
+        seams.events = panicking_sink();
         config.digest_interval = std::time::Duration::ZERO;
         config.sweep_interval = std::time::Duration::ZERO;
     })
@@ -205,18 +205,23 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
     assert_eq!(failed_command(&cluster.nodes[follower]).await, first);
 
     // A restart reports the command again, and rejects an id with a mistyped offset.
-    let stopped = restart(&mut cluster, leader, fatal(), &[]).await.unwrap_err();
-    assert_eq!(extract_command_id(&stopped.to_string()), first);
+    let start_error = restart(&mut cluster, leader, panicking_sink(), &[]).await.unwrap_err();
+    assert_eq!(extract_command_id(&start_error.to_string()), first);
     let mut typo = first;
     typo.place += 1;
-    let refused = restart(&mut cluster, leader, fatal(), &[first, typo]).await.unwrap_err();
+    let refused =
+        restart(&mut cluster, leader, panicking_sink(), &[first, typo]).await.unwrap_err();
     assert!(refused.to_string().contains("mistyped"), "{refused}");
-    let stopped = restart(&mut cluster, leader, fatal(), &[]).await.unwrap_err();
-    assert_eq!(extract_command_id(&stopped.to_string()), first, "a refused setting skips nothing");
+    let start_error = restart(&mut cluster, leader, panicking_sink(), &[]).await.unwrap_err();
+    assert_eq!(
+        extract_command_id(&start_error.to_string()),
+        first,
+        "a refused setting skips nothing"
+    );
 
     // With the first erasure skipped, the node fails at the second.
-    let stopped = restart(&mut cluster, leader, fatal(), &[first]).await.unwrap_err();
-    let second = extract_command_id(&stopped.to_string());
+    let start_error = restart(&mut cluster, leader, panicking_sink(), &[first]).await.unwrap_err();
+    let second = extract_command_id(&start_error.to_string());
     assert!(second.index == first.index && second.place > first.place, "{first}, {second}");
 
     // The data directory records the skipped command, so offline tools skip it, too. They apply
@@ -231,12 +236,12 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
     };
 
     let mut listed = Vec::new();
-    let list = |CommandInfo { summary, is_skipped, revoked }| {
+    let collect_command = |CommandInfo { summary, is_skipped, revoked }| {
         listed.push((summary, is_skipped, revoked));
         // Continue the scan.
         true
     };
-    inspection.commands(first.index, first.index + 1, list).unwrap();
+    inspection.commands(first.index, first.index + 1, collect_command).unwrap();
 
     assert_eq!(listed.len(), 5, "one entry has all commands");
     let (summary, is_skipped, revoked) = &listed[first.place];
@@ -246,14 +251,14 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
     assert_eq!(listed.iter().filter(|(_, is_skipped, _)| *is_skipped).count(), 1);
 
     inspection.replay().unwrap();
-    let feed_rows = inspection.count().unwrap().kinds["feed"].rows;
+    let feed_rows = inspection.count_rows().unwrap().kinds["feed"].rows;
     assert_eq!(feed_rows, 2, "only the first revocation and the second erasure add rows");
 
     // The leader has stored the first id, so it only needs the second. The member that was down
     // skips both commands without any setting.
-    restart(&mut cluster, leader, fatal(), &[second]).await.unwrap();
-    restart(&mut cluster, follower, fatal(), &[first, second]).await.unwrap();
-    restart(&mut cluster, down, fatal(), &[]).await.unwrap();
+    restart(&mut cluster, leader, panicking_sink(), &[second]).await.unwrap();
+    restart(&mut cluster, follower, panicking_sink(), &[first, second]).await.unwrap();
+    restart(&mut cluster, down, panicking_sink(), &[]).await.unwrap();
 
     let node = &cluster.nodes[down];
     for family in [&same_entry, &later] {
@@ -262,17 +267,17 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
     assert!(!is_revoked(node, &untouched).await);
 
     // Skipping must not shift the positions of the entry's other commands.
-    let created = async |family| read(node, family, Consistency::Linearizable).await.unwrap();
+    let read_family = async |family| read(node, family, Consistency::Linearizable).await.unwrap();
     let creations = listed.iter().filter(|(summary, ..)| summary.operation == "create_family");
     let positions = creations.map(|(summary, ..)| {
         Position::new(0, jeton_core::ids::LogIndex(first.index), summary.id.place)
     });
-    let found = [created(&before).await.created, created(&after).await.created];
-    assert_eq!(positions.collect::<Vec<_>>(), found);
-    assert_equal_digests(&cluster.nodes, found[1]).await;
+    let actual_positions = [read_family(&before).await.created, read_family(&after).await.created];
+    assert_eq!(positions.collect::<Vec<_>>(), actual_positions);
+    assert_equal_digests(&cluster.nodes, actual_positions[1]).await;
 
     // This member has already skipped both commands, so it accepts the setting afterwards.
-    restart(&mut cluster, down, fatal(), &[first, second]).await.unwrap();
+    restart(&mut cluster, down, panicking_sink(), &[first, second]).await.unwrap();
     cluster.stop().await;
 }
 
@@ -280,10 +285,10 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
 #[allow(clippy::await_holding_lock, reason = "only the applying threads wait for it")]
 async fn member_that_applied_skipped_command_is_fenced() {
     const SURVIVOR: usize = 2;
-    let fault = Arc::new(FatalErasures::default());
-    let fatal = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
+    let fault = Arc::new(PanicOnErasure::default());
+    let panicking_sink = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
     let mut cluster = Cluster::start_with_seams(3, |index, seams| {
-        seams.events = fatal().filter(|_| index != SURVIVOR)
+        seams.events = panicking_sink().filter(|_| index != SURVIVOR)
     })
     .await;
 
@@ -297,15 +302,15 @@ async fn member_that_applied_skipped_command_is_fenced() {
     // The survivor applies the erasure. The other nodes panic once they know that it is committed.
     let guard = fault.0.write();
     commit(&survivor, vec![erasure()]).await;
-    let erased = |view: &jeton_storage::state::View<'_>, meta: &jeton_core::machine::Meta| {
+    let read_family = |view: &jeton_storage::state::View<'_>, meta: &jeton_core::machine::Meta| {
         jeton_core::read::family(view, meta.clock, &tenant(), alice_family.id)
     };
-    while survivor.query(erased).unwrap().is_ok_and(|family| family.dead.is_none()) {
+    while survivor.query(read_family).unwrap().is_ok_and(|family| family.dead.is_none()) {
         poll_delay(deadline).await;
     }
 
-    let erased_by = survivor.status().position.0 >> Position::PLACE_BITS;
-    while cluster.nodes.iter().any(|node| node.status().committed < erased_by) {
+    let erasure_index = survivor.status().position.0 >> Position::PLACE_BITS;
+    while cluster.nodes.iter().any(|node| node.status().committed < erasure_index) {
         poll_delay(deadline).await;
     }
     drop(guard);
@@ -315,7 +320,7 @@ async fn member_that_applied_skipped_command_is_fenced() {
     assert!(refused.contains("already applied") && refused.contains("replace"), "{refused}");
 
     for index in 0..SURVIVOR {
-        restart(&mut cluster, index, fatal(), &[id]).await.unwrap();
+        restart(&mut cluster, index, panicking_sink(), &[id]).await.unwrap();
     }
 
     // The survivor's state now differs from that of the majority.

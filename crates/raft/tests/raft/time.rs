@@ -34,16 +34,16 @@ fn skew_first_node(index: usize, seams: &mut Seams) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_skewed_clock_neither_leads_nor_affects_stamps() {
+async fn node_with_skewed_clock_neither_leads_nor_affects_timestamps() {
     let cluster = Cluster::start_with_seams(3, skew_first_node).await;
 
     // Wait until the node has detected its skew, and another node leads.
     let deadline = test_deadline();
     loop {
         let status = cluster.nodes[0].status();
-        let skewed =
+        let is_skewed =
             matches!(status.health, Health::ClockSkewed { skew_ms } if skew_ms > 3_500_000);
-        if skewed && status.leader.is_some_and(|leader| leader != status.node) {
+        if is_skewed && status.leader.is_some_and(|leader| leader != status.node) {
             break;
         }
         poll_delay(deadline).await;
@@ -62,7 +62,7 @@ async fn node_with_skewed_clock_neither_leads_nor_affects_stamps() {
     cluster.stop().await;
 }
 
-const DAYS_40_MS: i64 = 40 * 86_400_000;
+const FORTY_DAYS_MS: i64 = 40 * 86_400_000;
 
 /// A wall clock shared by all hosts, with an adjustable offset in milliseconds.
 #[derive(Default)]
@@ -81,7 +81,7 @@ impl Clock for OffsetClock {
 }
 
 /// Proposes an entry, and returns the difference between its timestamp and the real time.
-async fn stamp_error_ms(node: &Node) -> u64 {
+async fn timestamp_error_ms(node: &Node) -> u64 {
     let reply = propose_with_retry(node, create_tenant(0)).await;
     reply.at.0.abs_diff(SystemClock.wall().0)
 }
@@ -93,7 +93,7 @@ async fn running_cluster_ignores_jump_of_all_wall_clocks() {
         Cluster::start_with_seams(3, |_, seams| seams.clock = Arc::clone(&clock) as _).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
 
-    for offset_ms in [DAYS_40_MS, -DAYS_40_MS, 0] {
+    for offset_ms in [FORTY_DAYS_MS, -FORTY_DAYS_MS, 0] {
         clock.set_offset(offset_ms);
         let deadline = test_deadline();
         for node in &cluster.nodes {
@@ -103,7 +103,7 @@ async fn running_cluster_ignores_jump_of_all_wall_clocks() {
                 poll_delay(deadline).await;
             }
 
-            let error_ms = stamp_error_ms(node).await;
+            let error_ms = timestamp_error_ms(node).await;
             assert!(error_ms < 60_000, "{offset_ms} ms off: an entry is {error_ms} ms off");
             read(node, &family, Consistency::Linearizable).await.unwrap();
         }
@@ -112,8 +112,8 @@ async fn running_cluster_ignores_jump_of_all_wall_clocks() {
 }
 
 /// Creates a cluster with one login, and restarts it with all clocks forty days ahead.
-async fn restart_with_wrong_clocks() -> (Cluster, Arc<OffsetClock>, Family) {
-    restart_with_offset(DAYS_40_MS).await
+async fn restart_forty_days_ahead() -> (Cluster, Arc<OffsetClock>, Family) {
+    restart_with_offset(FORTY_DAYS_MS).await
 }
 
 /// Creates a cluster with one login, and restarts it with all clocks `offset_ms` ahead. To the
@@ -122,7 +122,7 @@ async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Fami
     let clock = Arc::new(OffsetClock::default());
     let seams = |_: usize, seams: &mut Seams| seams.clock = Arc::clone(&clock) as _;
     let mut cluster = Cluster::start_with_seams(3, seams).await;
-    let old = create_tenant_and_family(&cluster.nodes[0]).await;
+    let old_family = create_tenant_and_family(&cluster.nodes[0]).await;
     let deadline = test_deadline();
     while cluster.nodes.iter().any(|node| node.status().level < Level::OF_CLOCK) {
         poll_delay(deadline).await;
@@ -142,7 +142,7 @@ async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Fami
     {
         poll_delay(deadline).await;
     }
-    (cluster, clock, old)
+    (cluster, clock, old_family)
 }
 
 fn reports_clock_jump(node: &Node) -> bool {
@@ -151,10 +151,10 @@ fn reports_clock_jump(node: &Node) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hours_of_downtime_raise_no_clock_warning() {
-    let (cluster, _clock, old) = restart_with_offset(2 * 3_600_000).await;
+    let (cluster, _clock, old_family) = restart_with_offset(2 * 3_600_000).await;
     let node = &cluster.nodes[0];
-    read(node, &old, Consistency::Linearizable).await.unwrap();
-    assert!(stamp_error_ms(node).await > 7_000_000, "the jump must count as downtime");
+    read(node, &old_family, Consistency::Linearizable).await.unwrap();
+    assert!(timestamp_error_ms(node).await > 7_000_000, "the jump must count as downtime");
     assert!(node.status().clock_jump.0 > 7_000_000, "the status must report the jump");
     assert!(!reports_clock_jump(node));
     cluster.stop().await;
@@ -162,7 +162,7 @@ async fn two_hours_of_downtime_raise_no_clock_warning() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operator_can_undo_clock_jump_while_wall_clocks_are_wrong() {
-    let (cluster, _clock, old) = restart_with_wrong_clocks().await;
+    let (cluster, _clock, old_family) = restart_forty_days_ahead().await;
 
     let deadline = test_deadline();
     while let Err(error) = cluster.nodes[cluster.leader().await].set_clock_back(deadline).await {
@@ -172,8 +172,8 @@ async fn operator_can_undo_clock_jump_while_wall_clocks_are_wrong() {
     }
 
     let leader = &cluster.nodes[cluster.leader().await];
-    assert!(stamp_error_ms(leader).await < 60_000);
-    read(leader, &old, Consistency::Linearizable).await.unwrap();
+    assert!(timestamp_error_ms(leader).await < 60_000);
+    read(leader, &old_family, Consistency::Linearizable).await.unwrap();
 
     let refused = leader.set_clock_back(deadline).await.unwrap_err();
     assert!(refused.to_string().contains("nothing to undo"), "{refused}");
@@ -185,29 +185,29 @@ async fn setting_clock_back_is_refused_without_a_jump() {
     let (_slot, node) = start_single_node().await;
     let refused = node.set_clock_back(test_deadline()).await.unwrap_err();
     assert!(refused.to_string().contains("correct them first"), "{refused}");
-    assert!(stamp_error_ms(&node).await < 60_000);
+    assert!(timestamp_error_ms(&node).await < 60_000);
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_expired_by_wrong_clocks_return_after_correction() {
-    let (cluster, clock, old) = restart_with_wrong_clocks().await;
+async fn logins_expired_by_clock_jump_are_active_again_after_correction() {
+    let (cluster, clock, old_family) = restart_forty_days_ahead().await;
     let node = &cluster.nodes[0];
-    assert!(stamp_error_ms(node).await > 1_000_000, "the jump must count as downtime");
-    let refused = read(node, &old, Consistency::Linearizable).await;
+    assert!(timestamp_error_ms(node).await > 1_000_000, "the jump must count as downtime");
+    let refused = read(node, &old_family, Consistency::Linearizable).await;
     assert!(matches!(refused, Err(Refusal::NotFound | Refusal::Expired { .. })), "{refused:?}");
     assert!(node.status().clock_jump.0 > 1_000_000, "the status must report the jump");
     assert!(reports_clock_jump(node));
 
-    let new = new_family(node).await;
+    let recent_family = new_family(node).await;
     // Fix the wall clocks, and wait until the cluster's clock follows them.
     clock.set_offset(0);
     let deadline = test_deadline();
-    while stamp_error_ms(node).await > 60_000 {
+    while timestamp_error_ms(node).await > 60_000 {
         poll_delay(deadline).await;
     }
 
-    for family in [old, new] {
+    for family in [old_family, recent_family] {
         let view = read(node, &family, Consistency::Linearizable).await.unwrap();
         assert_eq!(view.dead, None);
     }
@@ -229,7 +229,7 @@ impl Clock for SuspendedClock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn resume_delayed_by_stall_is_declined() {
+async fn resume_command_delayed_by_stall_is_declined() {
     let clocks: [Arc<SuspendedClock>; 3] = Default::default();
     let cluster =
         Cluster::start_with_seams(3, |index, seams| seams.clock = Arc::clone(&clocks[index]) as _)

@@ -71,9 +71,9 @@ async fn wait_for_member_names(cluster: &Cluster) -> Vec<String> {
     }
 }
 
-struct AnyCaller;
+struct AcceptAllVerifier;
 
-impl PeerVerifier for AnyCaller {
+impl PeerVerifier for AcceptAllVerifier {
     fn admit(&self, _: Option<u64>, _: &Names) -> Result<(), String> {
         Ok(())
     }
@@ -99,7 +99,7 @@ async fn request_as_member(
     let peers = Peers::new(connector, identity, Arc::new(MemDisk::new()));
     let member = Member { peer_addr: address.to_owned(), client_addr: String::new() };
     let request_deadline = Instant::now() + Duration::from_secs(5);
-    match peers.applied(to.id(), &member, Position(1), request_deadline).await {
+    match peers.wait_until_applied(to.id(), &member, Position(1), request_deadline).await {
         Ok(applied) => format!("applied: {applied}"),
         Err(error) => error.to_string(),
     }
@@ -119,44 +119,50 @@ async fn peer_must_present_its_own_member_certificate() {
 
     let node = &cluster.nodes[0];
     let address = &cluster.slots[0].addr;
-    let id = node.cluster();
+    let cluster_id = node.cluster();
     let node_id = |index: usize| cluster.nodes[index].id();
     let tls_connector = |port: Arc<Port>| -> Arc<dyn Connector> {
-        Arc::new(TlsConnector(Dialer::members(port, Arc::new(AnyCaller))))
+        Arc::new(TlsConnector(Dialer::members(port, Arc::new(AcceptAllVerifier))))
     };
 
-    let second = ca.port("node1.example", Mode::Require);
-    let accepted =
-        request_as_member(tls_connector(Arc::clone(&second)), id, node_id(1), node, address).await;
+    let node1_port = ca.port("node1.example", Mode::Require);
+    let accepted = request_as_member(
+        tls_connector(Arc::clone(&node1_port)),
+        cluster_id,
+        node_id(1),
+        node,
+        address,
+    )
+    .await;
     assert_eq!(accepted, "applied: true");
 
     // All these requests must be rejected. `message` is a part of the expected error.
     for (label, connector, cluster, from, message) in [
-        ("no TLS", Arc::new(TcpConnector) as Arc<dyn Connector>, id, node_id(1), ""),
+        ("no TLS", Arc::new(TcpConnector) as Arc<dyn Connector>, cluster_id, node_id(1), ""),
         (
             "another CA",
             tls_connector(foreign_ca.port("node1.example", Mode::Require)),
-            id,
+            cluster_id,
             node_id(1),
             "",
         ),
         (
             "another member",
-            tls_connector(Arc::clone(&second)),
-            id,
+            tls_connector(Arc::clone(&node1_port)),
+            cluster_id,
             node_id(2),
             "is registered as node2.example",
         ),
         (
             "an unregistered name",
             tls_connector(ca.port("node9.example", Mode::Require)),
-            id,
+            cluster_id,
             node_id(2),
             "is registered as node2.example",
         ),
         (
             "another cluster",
-            tls_connector(second),
+            tls_connector(node1_port),
             ClusterId([9; 16]),
             node_id(1),
             "belongs to cluster",

@@ -25,13 +25,13 @@ const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 /// Returns the `ClusterService` of a node that is still waiting for its cluster, or is recovering
 /// its data. `started_at` is the start time of the process.
-pub fn service(progress: Arc<StartProgress>, started: UnixMs) -> LocalService {
+pub fn service(progress: Arc<StartProgress>, started_at: UnixMs) -> LocalService {
     LocalService::from_fn(move |request| {
         let progress = Arc::clone(&progress);
         let limits = Limits::default();
         match request.uri().path() {
             pb::GetStatusRequest::PATH => {
-                let status = status(&progress, started);
+                let status = status(&progress, started_at);
                 let handler =
                     |_: Request<pb::GetStatusRequest>| async { Ok(Response::new(status)) };
                 limits.unary(request, handler)
@@ -48,7 +48,7 @@ pub fn service(progress: Arc<StartProgress>, started: UnixMs) -> LocalService {
     })
 }
 
-fn status(progress: &StartProgress, started: UnixMs) -> pb::GetStatusResponse {
+fn status(progress: &StartProgress, started_at: UnixMs) -> pb::GetStatusResponse {
     let startup = progress.state();
     let state = match startup.phase {
         Phase::Waiting => pb::NodeState::Waiting,
@@ -60,7 +60,7 @@ fn status(progress: &StartProgress, started: UnixMs) -> pb::GetStatusResponse {
         node_id: identity.map_or(0, |identity| identity.node),
         why_not_ready: progress.not_ready_reason(),
         version: release::name().to_owned(),
-        started_at_unix_ms: started.0,
+        started_at_unix_ms: started_at.0,
         state: state.into(),
         missing_members: startup.missing,
         ..pb::GetStatusResponse::default()

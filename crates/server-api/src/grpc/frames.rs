@@ -87,13 +87,13 @@ impl MessageReader {
         };
 
         bytes.reserve_exact(len);
-        let arrival = self.fill(&mut bytes, HEADER_BYTES + len);
+        let receive_body = self.fill(&mut bytes, HEADER_BYTES + len);
         // The timeout keeps a slow sender from holding its reservation indefinitely.
         match reservation {
-            Some(_) => {
-                timeout(LARGE_MESSAGE_TIMEOUT, arrival).await.map_err(|_| receive_timeout())??
-            }
-            None => arrival.await?,
+            Some(_) => timeout(LARGE_MESSAGE_TIMEOUT, receive_body)
+                .await
+                .map_err(|_| receive_timeout())??,
+            None => receive_body.await?,
         }
         Ok(Some(FramedMessage { bytes: bytes.into(), reservation }))
     }
@@ -147,9 +147,9 @@ impl MessageReader {
             if !self.has_more().await? {
                 return Err(Status::internal("the request ends in the middle of a message"));
             }
-            let more = self.unread.len().min(len - bytes.len());
-            bytes.extend_from_slice(&self.unread[..more]);
-            self.unread.advance(more);
+            let chunk_len = self.unread.len().min(len - bytes.len());
+            bytes.extend_from_slice(&self.unread[..chunk_len]);
+            self.unread.advance(chunk_len);
         }
         Ok(())
     }
@@ -232,11 +232,11 @@ mod tests {
     fn chunked_request(
         budget: &Arc<RequestMemory>,
         bytes: &[u8],
-        piece_bytes: usize,
-        ends: bool,
+        chunk_bytes: usize,
+        is_closed: bool,
     ) -> MessageReader {
-        let pieces: Vec<_> = bytes.chunks(piece_bytes).map(<[u8]>::to_vec).collect();
-        let pieces = stream::iter(pieces).chain(stream::pending().take(usize::from(!ends)));
+        let pieces: Vec<_> = bytes.chunks(chunk_bytes).map(<[u8]>::to_vec).collect();
+        let pieces = stream::iter(pieces).chain(stream::pending().take(usize::from(!is_closed)));
         let body = axum::body::Body::from_stream(pieces.map(Ok::<_, Infallible>));
         MessageReader::new(Body::new(body), MESSAGE_BYTES_MAX, Arc::clone(budget), 0)
     }
@@ -249,8 +249,8 @@ mod tests {
     async fn messages_are_reassembled_from_any_chunk_size() {
         let texts = ["first".to_owned(), String::new(), "x".repeat(SMALL_REQUEST_BYTES)];
         let bytes = texts.iter().map(framed).collect::<Vec<_>>().concat();
-        for piece_bytes in [1, 4, 7, 1_000, bytes.len()] {
-            let mut incoming = chunked_request(&budget(), &bytes, piece_bytes, true);
+        for chunk_bytes in [1, 4, 7, 1_000, bytes.len()] {
+            let mut incoming = chunked_request(&budget(), &bytes, chunk_bytes, true);
             for text in &texts {
                 let message = incoming.next().await.unwrap().unwrap().into_message();
                 assert_eq!(String::decode(message).unwrap(), *text);
@@ -261,7 +261,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn malformed_unary_request_is_rejected() {
-        for (bytes, ends, code) in [
+        for (bytes, is_closed, code) in [
             // A truncated header, and a truncated message.
             (&[0, 0, 0][..], true, Code::Internal),
             (&[0, 0, 0, 0, 2, 8], true, Code::Internal),
@@ -273,7 +273,8 @@ mod tests {
             // Two empty messages.
             (&[0; 10], true, Code::InvalidArgument),
         ] {
-            let refused = chunked_request(&budget(), bytes, 100, ends).read_single().await.err();
+            let refused =
+                chunked_request(&budget(), bytes, 100, is_closed).read_single().await.err();
             assert_eq!(refused.map(|status| status.code()), Some(code), "{bytes:?}");
         }
     }

@@ -63,8 +63,8 @@ impl LocalService {
     ) -> Result<Bytes, Failure> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(deadline.saturating_duration_since(Instant::now()));
-        let calls = RpcClient::new(self).max_decoding_message_size(usize::MAX);
-        let response = calls.send(path.clone(), request).await;
+        let client = RpcClient::new(self).max_decoding_message_size(usize::MAX);
+        let response = client.send(path.clone(), request).await;
         Ok(response.map_err(|status| Failure::from(&status))?.into_inner())
     }
 }

@@ -142,13 +142,13 @@ pub(super) async fn query_all_members(
         }),
     };
 
-    let local = query_local(services, tenant.clone(), subject);
-    let (mut merged, others) =
-        join(local, relay::call_other_members(&services.node, &request, deadline)).await;
-    for (node_id, part) in others {
-        let part = part.unwrap_or_default();
-        merged.events.extend(part.events);
-        let member = part.members.into_iter().next();
+    let local_query = query_local(services, tenant.clone(), subject);
+    let (mut merged, member_responses) =
+        join(local_query, relay::call_other_members(&services.node, &request, deadline)).await;
+    for (node_id, response) in member_responses {
+        let response = response.unwrap_or_default();
+        merged.events.extend(response.events);
+        let member = response.members.into_iter().next();
         merged.members.push(member.unwrap_or(v1::MemberHistory { node_id, ..Default::default() }));
     }
     merged.members.sort_by_key(|member| member.node_id);
@@ -160,10 +160,10 @@ pub(super) async fn query_all_members(
     // Members of release 0.2.0 omit the family id from tenant-wide reuse events. Drop such an event
     // if another member has reported it with the id.
     let with_family = merged.events.iter().filter(|event| !event.family_id.is_empty());
-    let with_family: BTreeSet<u64> = with_family.map(|event| event.position).collect();
-    merged
-        .events
-        .retain(|event| !event.family_id.is_empty() || !with_family.contains(&event.position));
+    let positions_with_family: BTreeSet<u64> = with_family.map(|event| event.position).collect();
+    merged.events.retain(|event| {
+        !event.family_id.is_empty() || !positions_with_family.contains(&event.position)
+    });
     merged
 }
 
@@ -171,8 +171,8 @@ pub(super) async fn query_all_members(
 pub async fn serve_member_query(services: &Services, message: Bytes) -> Result<Bytes, Failure> {
     let request: v1::GetLoginHistoryRequest = decode_message(message)?;
     let subject = parse_subject(&check::required("whose", request.whose)?)?;
-    let part = query_local(services, check::tenant(&request.tenant)?, subject).await;
-    Ok(part.encode_to_vec().into())
+    let response = query_local(services, check::tenant(&request.tenant)?, subject).await;
+    Ok(response.encode_to_vec().into())
 }
 
 async fn query_local(
@@ -180,23 +180,24 @@ async fn query_local(
     tenant: TenantId,
     subject: Option<SubjectId>,
 ) -> v1::GetLoginHistoryResponse {
-    let found = match &services.history {
+    let local_history = match &services.history {
         Some(history) => {
             timeout(HISTORY_QUERY_TIMEOUT, history.find((tenant, subject))).await.ok().flatten()
         }
         None => None,
     };
-    let found = found.unwrap_or_default();
+    let local_history = local_history.unwrap_or_default();
 
-    let mut since_unix_ms = found.since_unix_ms;
+    let mut since_unix_ms = local_history.since_unix_ms;
     // The query has hit its limit, so the result is complete only after its oldest event.
-    if since_unix_ms > 0 && found.events.len() >= EVENTS_MAX {
-        let oldest = found.events.iter().map(|event| event.at_unix_ms).min();
+    if since_unix_ms > 0 && local_history.events.len() >= EVENTS_MAX {
+        let oldest = local_history.events.iter().map(|event| event.at_unix_ms).min();
         since_unix_ms = since_unix_ms.max(oldest.unwrap_or(0) + 1);
     }
 
-    let member = v1::MemberHistory { node_id: services.node.id(), since_unix_ms, lost: found.lost };
-    let events = found.events;
+    let member =
+        v1::MemberHistory { node_id: services.node.id(), since_unix_ms, lost: local_history.lost };
+    let events = local_history.events;
     let members = vec![member];
     v1::GetLoginHistoryResponse { events, members, logins: Vec::new() }
 }

@@ -156,8 +156,8 @@ impl MethodTable {
                 let permit = admit(&services, &caller, None, path).await?;
 
                 let call = Call { request, services, caller, permit, deadline: Instant::now() };
-                let parts = handler(call).await?;
-                Ok(Response::new(parts.take_until(async move {
+                let responses = handler(call).await?;
+                Ok(Response::new(responses.take_until(async move {
                     // Also end the stream if the shutdown sender was dropped.
                     let _ = closing.wait_for(|closing| *closing).await;
                 })))

@@ -31,7 +31,7 @@ use crate::grpc::frames::{self, MessageReader};
 use crate::request_memory::RequestMemory;
 
 /// The path of the service's only method.
-pub(crate) const PIPELINE: &str = "/jeton.v1.PipelineService/Pipeline";
+pub(crate) const PIPELINE_PATH: &str = "/jeton.v1.PipelineService/Pipeline";
 /// Maximum number of operations or results per message.
 const OPERATIONS_MAX: usize = 1_024;
 /// Number of operations dispatched between checks of the response queue's capacity.
@@ -65,7 +65,7 @@ impl Pipelines {
     }
 
     fn open(&self, request: Request<Body>) -> ResponseFuture {
-        if request.uri().path() != PIPELINE {
+        if request.uri().path() != PIPELINE_PATH {
             return unknown_method();
         }
 
@@ -222,12 +222,12 @@ mod tests {
 
     use super::*;
 
-    fn result(bytes: usize) -> v1::OperationResult {
+    fn result_with_size(bytes: usize) -> v1::OperationResult {
         let failure = v1::Failure { message: "x".repeat(bytes), ..v1::Failure::default() };
         v1::OperationResult { tag: 1, response: Some(MethodResult::Failure(failure)) }
     }
 
-    fn messages(results: Vec<v1::OperationResult>) -> Vec<usize> {
+    fn batch_sizes(results: Vec<v1::OperationResult>) -> Vec<usize> {
         let mut results = results.into_iter().peekable();
         let mut sizes = Vec::new();
         while results.peek().is_some() {
@@ -238,10 +238,10 @@ mod tests {
 
     #[test]
     fn results_are_batched_within_count_and_size_limits() {
-        assert_eq!(messages(vec![result(10); 3]), [3]);
-        assert_eq!(messages(vec![result(1); OPERATIONS_MAX + 5]), [OPERATIONS_MAX, 5]);
-        assert_eq!(messages(vec![result(600 * 1024); 3]), [1, 1, 1]);
-        assert_eq!(messages(vec![result(400 * 1024); 3]), [2, 1]);
-        assert_eq!(messages(vec![result(3 * RESULT_BYTES_MAX); 2]), [1, 1]);
+        assert_eq!(batch_sizes(vec![result_with_size(10); 3]), [3]);
+        assert_eq!(batch_sizes(vec![result_with_size(1); OPERATIONS_MAX + 5]), [OPERATIONS_MAX, 5]);
+        assert_eq!(batch_sizes(vec![result_with_size(600 * 1024); 3]), [1, 1, 1]);
+        assert_eq!(batch_sizes(vec![result_with_size(400 * 1024); 3]), [2, 1]);
+        assert_eq!(batch_sizes(vec![result_with_size(3 * RESULT_BYTES_MAX); 2]), [1, 1]);
     }
 }

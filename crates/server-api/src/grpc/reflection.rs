@@ -4,7 +4,7 @@ use super::in_process::LocalService;
 use crate::request_memory::SMALL_REQUEST_BYTES;
 
 /// The path prefix of the reflection service's methods.
-pub const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
+pub const REFLECTION_PATH_PREFIX: &str = "/grpc.reflection.v1.ServerReflection/";
 
 /// Returns the reflection service and its name.
 pub fn reflection() -> (&'static str, LocalService) {

@@ -35,7 +35,8 @@ pub struct GrpcRoutes {
 
 /// Whether a method accepts a stream of requests.
 fn is_client_streaming(path: &str) -> bool {
-    [pipeline::PIPELINE, watch::WATCH].contains(&path) || path.starts_with(reflection::REFLECTION)
+    [pipeline::PIPELINE_PATH, watch::WATCH_PATH].contains(&path)
+        || path.starts_with(reflection::REFLECTION_PATH_PREFIX)
 }
 
 impl GrpcRoutes {

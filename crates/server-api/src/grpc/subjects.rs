@@ -68,17 +68,17 @@ async fn export_subject(
     let mut bytes = 0;
     let deadline = call.deadline.min(Instant::now() + CALL_TIME_SLICE);
     loop {
-        let (found, next) = read_state(&call.services.node, |tables, _| {
-            let (found, next) =
+        let (step_rows, next) = read_state(&call.services.node, |tables, _| {
+            let (stored_rows, next) =
                 personal_data::page(tables, &tenant, &subject, cursor.as_ref(), SCAN_BATCH_ROWS)?;
-            let row = |(key, value): &personal_data::SubjectRow| {
+            let export_row = |(key, value): &personal_data::SubjectRow| {
                 let payload = inspect::payload(key, value)?.unwrap_or_default();
                 Ok(v1::KeptRow { json: inspect::json(key, value), payload })
             };
-            Ok((found.iter().map(row).collect::<Result<Vec<_>, _>>()?, next))
+            Ok((stored_rows.iter().map(export_row).collect::<Result<Vec<_>, _>>()?, next))
         })?;
-        bytes += found.iter().map(|row| row.json.len() + row.payload.len()).sum::<usize>();
-        exported.extend(found);
+        bytes += step_rows.iter().map(|row| row.json.len() + row.payload.len()).sum::<usize>();
+        exported.extend(step_rows);
         cursor = next;
 
         if cursor.is_none() || bytes >= PAGE_BYTES || Instant::now() >= deadline {
@@ -101,31 +101,32 @@ async fn erase_subject(
     let v1::EraseSubjectRequest { tenant, subject, page_token } = &call.request;
     let (tenant, subject, mut cursor) = parse_request(tenant, subject, page_token)?;
 
-    let suspension = call.read_rows(|rows, _| {
+    let suspension_query = call.read_rows(|rows, _| {
         Ok((personal_data::is_suspended(rows, &tenant, &subject)?, level::in_force(rows)?))
     });
-    let (still_suspended, level) = suspension.await?;
+    let (still_suspended, level) = suspension_query.await?;
     if still_suspended && level < Level::OF_LASTING_SUSPENSIONS && cursor.is_none() {
         let message = "the subject is suspended, and older members would lift the suspension: \
                      upgrade all of them first, or resume the subject";
         return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
     }
 
-    let started = Instant::now();
+    let started_at = Instant::now();
     let mut total_erased = 0;
     loop {
         let tenant = tenant.clone();
         let subject = subject.clone();
         let step = EraseSubject { tenant, subject, place: cursor, rows_max: SWEEP_ROWS_MAX };
-        let step = Operation::EraseSubject(Box::new(step));
-        let done = call.permit.execute_operation(&call.services.node, step, call.deadline).await?;
+        let operation = Operation::EraseSubject(Box::new(step));
+        let done =
+            call.permit.execute_operation(&call.services.node, operation, call.deadline).await?;
         let Done::SubjectErased { next, erased, until: gone_at } = done else {
             return Err(reply::internal_error("unexpected reply to an erasure"));
         };
 
         total_erased += u64::from(erased);
         cursor = next;
-        if cursor.is_none() || started.elapsed() >= CALL_TIME_SLICE {
+        if cursor.is_none() || started_at.elapsed() >= CALL_TIME_SLICE {
             return Ok(v1::EraseSubjectResponse {
                 erased: total_erased,
                 next_page_token: encode_page_token(cursor.as_ref()),

@@ -26,11 +26,11 @@ async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> MethodResult<v1::Wai
         return Err(Violation::new("wait_ms", problem).into());
     }
 
-    let requested = Instant::now() + Duration::from_millis(wait_ms);
+    let requested_deadline = Instant::now() + Duration::from_millis(wait_ms);
     let deadline = call
         .deadline
         .checked_sub(RESPONSE_MARGIN)
-        .map_or(requested, |latest| requested.min(latest));
+        .map_or(requested_deadline, |latest| requested_deadline.min(latest));
     let pending = call.services.node.wait_for_all(Position(position), deadline).await;
 
     // A member that is still pending may serve stale reads until the largest staleness bound has

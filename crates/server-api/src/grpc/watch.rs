@@ -51,8 +51,8 @@ const WATCH_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rows in one message of a snapshot.
 const SNAPSHOT_BATCH_ROWS: usize = 64;
 
-pub(crate) const WATCH: &str = "/jeton.v1.WatchService/Watch";
-const SNAPSHOT: &str = "/jeton.v1.WatchService/SnapshotRevocations";
+pub(crate) const WATCH_PATH: &str = "/jeton.v1.WatchService/Watch";
+const SNAPSHOT_PATH: &str = "/jeton.v1.WatchService/SnapshotRevocations";
 
 /// Implements `WatchService`, which streams new revocations and snapshots of those in force.
 pub struct Watches(pub Arc<Services>);
@@ -82,7 +82,7 @@ impl WatchService for Watches {
     ) -> Result<Response<Self::SnapshotRevocationsStream>, Status> {
         let tenant = check::tenant(&request.get_ref().tenant).map_err(Failure::from)?;
         let caller = access::caller(request.extensions());
-        admit(&self.0, &caller, Some(&tenant), SNAPSHOT).await?;
+        admit(&self.0, &caller, Some(&tenant), SNAPSHOT_PATH).await?;
         let services = self.0.clone();
         Ok(Response::new(spawn_response_stream(self.0.closing.clone(), move |sender| async move {
             send_snapshot(&services, &tenant, &sender).await
@@ -99,7 +99,7 @@ where
     W: FnOnce(ResponseSender<T>) -> F + Send + 'static,
 {
     let (messages, receiver) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);
-    let (failure_sender, end) = oneshot::channel();
+    let (failure_sender, failure_receiver) = oneshot::channel();
     let work = work(ResponseSender(messages));
 
     tokio::spawn(async move {
@@ -114,7 +114,7 @@ where
         }
     });
 
-    let end = stream::once(end).filter_map(|end| async move { end.ok().map(Err) });
+    let end = stream::once(failure_receiver).filter_map(|end| async move { end.ok().map(Err) });
     ReceiverStream::new(receiver).map(Ok).chain(end).boxed()
 }
 
@@ -174,15 +174,15 @@ async fn send_snapshot(
     loop {
         // Yield to other tasks explicitly, because sending never waits if the caller reads fast.
         yield_now().await;
-        let ((found, is_last), position, clock) = read_state(&services.node, |tables, meta| {
+        let ((entries, is_last), position, clock) = read_state(&services.node, |tables, meta| {
             let part = snapshot.next_part(tables, meta, tenant, SNAPSHOT_BATCH_ROWS)?;
             Ok((part, meta.position, FeedClock::load(tables, meta)?))
         })?;
-        if found.is_empty() && !is_last {
+        if entries.is_empty() && !is_last {
             continue;
         }
 
-        let events = found.iter().map(|entry| wire::encode_event(cluster, entry)).collect();
+        let events = entries.iter().map(|entry| wire::encode_event(cluster, entry)).collect();
         let complete_at = is_last.then(|| feed_position(services, position, clock.confirmed_now()));
         let part = v1::SnapshotRevocationsResponse { events, complete_at };
         sender.send(part).await?;
@@ -213,13 +213,13 @@ impl Watcher {
         sender: ResponseSender<v1::WatchResponse>,
     ) -> Result<(), Failure> {
         let Some(start) = read_start_message(&mut incoming).await? else { return Ok(()) };
-        let watching = services.metrics.watching.clone();
+        let watch_metrics = services.metrics.watching.clone();
         let mut watcher = Self::start(services, caller, &start, sender).await?;
 
-        let _open = watching.open();
+        let _open_watch_guard = watch_metrics.open();
         let result = watcher.follow(incoming).await;
         if result.as_ref().is_err_and(|failure| failure.reason == reason::SLOW_CONSUMER) {
-            watching.count_disconnect();
+            watch_metrics.count_disconnect();
         }
         result
     }
@@ -231,7 +231,7 @@ impl Watcher {
         sender: ResponseSender<v1::WatchResponse>,
     ) -> Result<Self, Failure> {
         let tenant = check::tenant(&start.tenant)?;
-        admit(&services, &caller, Some(&tenant), WATCH).await?;
+        admit(&services, &caller, Some(&tenant), WATCH_PATH).await?;
 
         let from = start.from.as_ref().map(|from| wire::decode_cursor("start.from", from));
         let from = from.transpose()?;
@@ -256,13 +256,13 @@ impl Watcher {
             return Err(Violation::new("start.from.position", problem).into());
         }
         if !clock.reaches_back_to(cursor.0, cursor.1) {
-            return Err(compacted());
+            return Err(compacted_failure());
         }
 
-        let started = feed_position(&services, cursor.0, cursor.1);
+        let start_position = feed_position(&services, cursor.0, cursor.1);
         let horizon = HorizonCursor::default();
         let watcher = Self { services, caller, tenant, feed, sender, cursor, horizon };
-        watcher.send(v1::watch_response::Response::Started(started)).await?;
+        watcher.send(v1::watch_response::Response::Started(start_position)).await?;
         Ok(watcher)
     }
 
@@ -303,7 +303,7 @@ impl Watcher {
                     Err(_) => return Ok(()),
                 },
                 Some((nonce, point)) = probes.next(), if !probes.is_empty() => {
-                    self.echo(nonce, point).await?;
+                    self.respond_to_probe(nonce, point).await?;
                 }
             }
         }
@@ -311,7 +311,7 @@ impl Watcher {
 
     /// Responds to a heartbeat request (probe), after sending all events up to its read barrier
     /// `point`.
-    async fn echo(
+    async fn respond_to_probe(
         &mut self,
         nonce: u64,
         point: Result<ReadPoint, ReadError>,
@@ -348,20 +348,20 @@ impl Watcher {
         // The caller's permissions may have changed since the stream began.
         self.caller.invalidate_identity();
         let access = &self.services.access;
-        let permission = access.check(WATCH, &self.caller, Some(&self.tenant));
+        let permission = access.check(WATCH_PATH, &self.caller, Some(&self.tenant));
 
         // Deleting a tenant also removes the caller's role in it. In that case, ignore the denial,
         // so that the watcher receives the tenant's revocation as its last event.
-        let deleted_by = read_state(&self.services.node, |rows, meta| {
+        let deletion_position = read_state(&self.services.node, |rows, meta| {
             Ok(read::was_deleted(rows, &self.tenant)?.then_some(meta.position))
         })?;
-        if deleted_by.is_none() {
+        if deletion_position.is_none() {
             permission.map_err(|denial| {
-                access.audit_refusal(WATCH, &self.caller, Some(&self.tenant), denial)
+                access.audit_refusal(WATCH_PATH, &self.caller, Some(&self.tenant), denial)
             })?;
         }
 
-        let min_position = deleted_by.unwrap_or(min_position);
+        let min_position = deletion_position.unwrap_or(min_position);
         loop {
             let next =
                 self.feed.next(&self.services.node, self.cursor.0, self.cursor.1, min_position);
@@ -377,12 +377,14 @@ impl Watcher {
                     }
                     yield_now().await;
                 }
-                FeedStep::CaughtUp(..) if deleted_by.is_some() => return Err(unknown_tenant()),
+                FeedStep::CaughtUp(..) if deletion_position.is_some() => {
+                    return Err(unknown_tenant());
+                }
                 FeedStep::CaughtUp(position, clock) => {
                     self.cursor = (position, clock.confirmed_now_after(self.cursor.1));
                     return Ok(());
                 }
-                FeedStep::Compacted => return Err(compacted()),
+                FeedStep::Compacted => return Err(compacted_failure()),
             }
         }
     }
@@ -411,7 +413,7 @@ fn probe_nonce(message: &v1::WatchRequest) -> Result<u64, Failure> {
 }
 
 /// Returns the failure for a position whose later events the feed no longer has.
-fn compacted() -> Failure {
+fn compacted_failure() -> Failure {
     let message = "the position is older than 24 hours, or the cluster's clock was set back since: \
                  take a snapshot, and watch from its position";
     Failure::new(Code::OutOfRange, reason::COMPACTED, message)

@@ -18,7 +18,7 @@ use super::json::Call;
 use super::{empty_criteria, request_id};
 
 /// The fully qualified protobuf name of the pipeline method.
-pub(super) const PIPELINE: &str = "jeton.v1.PipelineService.Pipeline";
+pub(super) const PIPELINE_METHOD: &str = "jeton.v1.PipelineService.Pipeline";
 /// Maximum number of operations per request.
 const OPERATIONS_MAX: usize = 32;
 

@@ -24,8 +24,8 @@ const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Whether the body has this content type. Parameters such as `; charset=utf-8` don't matter.
 pub fn has_content_type(headers: &HeaderMap, expected: &str) -> bool {
     let text = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let essence = text.and_then(|text| text.split(';').next());
-    essence.is_some_and(|essence| essence.trim().eq_ignore_ascii_case(expected))
+    let media_type = text.and_then(|text| text.split(';').next());
+    media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(expected))
 }
 
 /// Reads a whole body of at most `max` bytes. The returned buffer is zeroized on drop.
@@ -57,8 +57,8 @@ impl BodyReader {
 
     /// Reads until more than `threshold` bytes are buffered. Returns `false` if the body ends
     /// first.
-    pub(crate) async fn read_beyond(&mut self, bytes: usize) -> Result<bool, BodyError> {
-        while self.bytes.len() <= bytes {
+    pub(crate) async fn read_beyond(&mut self, threshold: usize) -> Result<bool, BodyError> {
+        while self.bytes.len() <= threshold {
             match timeout_at(self.read_deadline, self.frames.next()).await {
                 Ok(Some(Ok(frame))) => self.append(&frame)?,
                 Ok(None) => return Ok(false),
@@ -112,9 +112,9 @@ mod tests {
     async fn stalled_body_times_out() {
         let endless = Body::from_stream(futures::stream::pending::<Result<&[u8], Infallible>>());
         let deadline = Instant::now() + Duration::from_secs(3_600);
-        let began = Instant::now();
+        let started_at = Instant::now();
         assert_eq!(read(endless, 10, deadline).await, Err(BodyError::Incomplete));
-        assert!(began.elapsed() <= BODY_READ_TIMEOUT + Duration::from_millis(10));
+        assert!(started_at.elapsed() <= BODY_READ_TIMEOUT + Duration::from_millis(10));
     }
 
     #[test]

@@ -47,8 +47,8 @@ impl Form {
 
     /// Returns a parameter's value. An empty value counts as absent (RFC 6749 §3.1).
     pub fn get(&self, name: &str) -> Option<&str> {
-        let found = self.0.iter().find(|(known, _)| known.as_str() == name);
-        found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+        let parameter = self.0.iter().find(|(known, _)| known.as_str() == name);
+        parameter.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 }
 
@@ -64,7 +64,7 @@ pub fn decode(text: &[u8]) -> Option<Zeroizing<String>> {
             b'+' => bytes.push(b' '),
             b'%' => {
                 let [high, low, tail @ ..] = rest else { return None };
-                bytes.push(digit(*high)? << 4 | digit(*low)?);
+                bytes.push(hex_digit_value(*high)? << 4 | hex_digit_value(*low)?);
                 rest = tail;
             }
             other => bytes.push(*other),
@@ -74,7 +74,7 @@ pub fn decode(text: &[u8]) -> Option<Zeroizing<String>> {
     Some(Zeroizing::new(std::str::from_utf8(&bytes).ok()?.to_owned()))
 }
 
-fn digit(character: u8) -> Option<u8> {
+fn hex_digit_value(character: u8) -> Option<u8> {
     char::from(character).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
 }
 
@@ -111,8 +111,11 @@ mod tests {
             assert_eq!(parse_error(broken), Some(FormError::Encoding), "{broken:?}");
         }
 
-        let many = |n: usize| (0..n).map(|i| format!("p{i}=1&")).collect::<String>();
-        assert_eq!(parse_error(many(PARAMETERS_MAX).as_bytes()), None);
-        assert_eq!(parse_error(many(PARAMETERS_MAX + 1).as_bytes()), Some(FormError::TooMany));
+        let form_with_count = |n: usize| (0..n).map(|i| format!("p{i}=1&")).collect::<String>();
+        assert_eq!(parse_error(form_with_count(PARAMETERS_MAX).as_bytes()), None);
+        assert_eq!(
+            parse_error(form_with_count(PARAMETERS_MAX + 1).as_bytes()),
+            Some(FormError::TooMany)
+        );
     }
 }

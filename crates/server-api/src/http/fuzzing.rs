@@ -13,9 +13,9 @@ use super::transcode;
 /// Panics if the message changes in a round trip through JSON.
 #[must_use]
 pub fn message_of(json: &[u8]) -> Option<Vec<u8>> {
-    let shape = transcode::schema("jeton.v1.PipelineRequest");
-    let read = |json: &[u8]| Some(transcode::parse(shape, json).ok()?.bytes);
-    let print = |message: &[u8]| to_json(shape, message).expect("a parsed message is printable");
+    let schema = transcode::schema("jeton.v1.PipelineRequest");
+    let read = |json: &[u8]| Some(transcode::parse(schema, json).ok()?.bytes);
+    let print = |message: &[u8]| to_json(schema, message).expect("a parsed message is printable");
 
     let message = read(json)?;
     let printed = print(&message);

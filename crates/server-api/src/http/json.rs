@@ -84,7 +84,7 @@ impl Method {
         let input = transcode::schema(method.input().full_name());
         let route = match Kind::from_path(&path) {
             Some(kind) => Route::Operation(kind),
-            None if method.full_name() == batch::PIPELINE => Route::Batch,
+            None if method.full_name() == batch::PIPELINE_METHOD => Route::Batch,
             None => Route::Service,
         };
         Self {
@@ -137,28 +137,29 @@ impl Method {
         deadline: Instant,
     ) -> Result<(Zeroizing<Vec<u8>>, Option<MemoryReservation>), Problem> {
         let JsonApi { json_bytes_max: max, memory_budget, dispatcher, .. } = &*self.api;
-        let problem = |error| match error {
+        let to_problem = |error| match error {
             BodyError::TooLarge => Problem::too_large(*max),
             BodyError::Incomplete => incomplete_body().into(),
         };
 
         // A small body needs no memory reservation.
-        let announced = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+        let content_length = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
         let mut body = BodyReader::new(body, *max, deadline);
-        if !body.read_beyond(SMALL_REQUEST_BYTES).await.map_err(problem)? {
+        if !body.read_beyond(SMALL_REQUEST_BYTES).await.map_err(to_problem)? {
             return Ok((body.bytes, None));
         }
 
         // Reserve the announced length, or the maximum if the length is unknown.
-        let bytes = announced.unwrap_or(*max).min(*max);
+        let reserved_bytes = content_length.unwrap_or(*max).min(*max);
         let services = dispatcher.services();
-        let reservation =
-            memory_budget.reserve(services.admission.requester(caller).caller_id(), bytes).await;
+        let reservation = memory_budget
+            .reserve(services.admission.requester(caller).caller_id(), reserved_bytes)
+            .await;
         let reservation = reservation
             .inspect_err(|failure| services.metrics.over_limit.count_failure("", failure))?;
 
-        body.grow(bytes);
-        body.read_beyond(*max).await.map_err(problem)?;
+        body.grow(reserved_bytes);
+        body.read_beyond(*max).await.map_err(to_problem)?;
         Ok((body.bytes, Some(reservation)))
     }
 
@@ -176,8 +177,8 @@ impl Method {
         let queue = dispatcher.queue(1, &call.extensions());
         let timeout_ms = call.timeout_ms()?;
         let received = call.received;
-        let result = unary::execute(dispatcher, kind, request, timeout_ms, received, &queue);
-        to_json(self.output, &result.await?)
+        let execution = unary::execute(dispatcher, kind, request, timeout_ms, received, &queue);
+        to_json(self.output, &execution.await?)
     }
 
     async fn call_batch(&self, parsed: EncodedMessage, call: Call<'_>) -> Result<Vec<u8>, Failure> {
@@ -261,16 +262,16 @@ fn incomplete_body() -> Failure {
     unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
 }
 
-fn from_json(shape: &MessageSchema, json: &[u8]) -> Result<EncodedMessage, Failure> {
-    transcode::parse(shape, json).map_err(|problem| {
+fn from_json(schema: &MessageSchema, json: &[u8]) -> Result<EncodedMessage, Failure> {
+    transcode::parse(schema, json).map_err(|problem| {
         let message = format!("{problem}; see /openapi.json");
         unexecuted(Code::InvalidArgument, reason::UNDECODABLE_MESSAGE, message)
     })
 }
 
-pub(super) fn to_json(shape: &MessageSchema, message: &[u8]) -> Result<Vec<u8>, Failure> {
+pub(super) fn to_json(schema: &MessageSchema, message: &[u8]) -> Result<Vec<u8>, Failure> {
     let mut json = Vec::with_capacity(2 * message.len() + 256);
-    let printed = transcode::print(shape, message, &mut json);
+    let printed = transcode::print(schema, message, &mut json);
     printed.map_err(|MalformedMessage| reply::internal_error("can't encode the JSON response"))?;
     Ok(json)
 }
@@ -301,19 +302,20 @@ pub struct JsonApi {
 mod tests {
     use super::*;
 
-    fn shape() -> &'static MessageSchema {
+    fn request_schema() -> &'static MessageSchema {
         transcode::schema("jeton.v1.RevokeWhereRequest")
     }
 
-    fn request(json: &str) -> Result<EncodedMessage, Failure> {
-        from_json(shape(), json.as_bytes())
+    fn parse_request(json: &str) -> Result<EncodedMessage, Failure> {
+        from_json(request_schema(), json.as_bytes())
     }
 
     #[test]
     fn json_output_has_string_integers_base64_bytes_and_default_fields() {
-        let parsed = r#"{"tenant":"acme","request":{"id":"AAECAwQFBgcICQoLDA0ODw==","ageMs":"7"}}"#;
-        let message = request(parsed).expect("the request is valid").bytes;
-        let text = String::from_utf8(to_json(shape(), &message).expect("JSON")).expect("UTF-8");
+        let json = r#"{"tenant":"acme","request":{"id":"AAECAwQFBgcICQoLDA0ODw==","ageMs":"7"}}"#;
+        let message = parse_request(json).expect("the request is valid").bytes;
+        let text =
+            String::from_utf8(to_json(request_schema(), &message).expect("JSON")).expect("UTF-8");
         for part in [r#""ageMs":"7""#, r#""id":"AAECAwQFBgcICQoLDA0ODw==""#, r#""subject":"""#] {
             assert!(text.contains(part), "{part} is not in {text}");
         }
@@ -333,14 +335,14 @@ mod tests {
             ("{\"wholeTenant\":\"jrt_secret\"}", "wrong type"),
             ("{\"tenant\":\"a\",\"tenant\":\"jrt_secret\"}", "twice"),
         ] {
-            let failure = request(json).expect_err(json);
+            let failure = parse_request(json).expect_err(json);
             assert_eq!(failure.reason, "UNDECODABLE_MESSAGE", "{json}");
             assert!(failure.message.contains(message), "{json}: {}", failure.message);
             assert!(!failure.message.contains("secret"), "{json}: {}", failure.message);
         }
 
         let deep = "[".repeat(10_000);
-        assert!(request(&deep).is_err(), "deeply nested JSON must be rejected");
+        assert!(parse_request(&deep).is_err(), "deeply nested JSON must be rejected");
     }
 
     #[test]

@@ -60,7 +60,10 @@ pub fn document() -> String {
         "paths": paths,
         "components": {
             "schemas": schemas.into_value(),
-            "parameters": { "Deadline": deadline(), "IdempotencyKey": idempotency_key() },
+            "parameters": {
+                "Deadline": deadline_parameter(),
+                "IdempotencyKey": idempotency_key_parameter(),
+            },
             "responses": { "Problem": {
                 "description": "It failed: see reason, and docs/reference/requests.md.",
                 "content": { "application/problem+json": { "schema": reference("Problem") } },
@@ -113,7 +116,7 @@ fn operation(method: &MethodDescriptor, comments: &Comments, schemas: &mut Schem
     })
 }
 
-fn idempotency_key() -> Value {
+fn idempotency_key_parameter() -> Value {
     json!({
         "name": "Idempotency-Key",
         "in": "header",
@@ -123,7 +126,7 @@ fn idempotency_key() -> Value {
     })
 }
 
-fn deadline() -> Value {
+fn deadline_parameter() -> Value {
     json!({
         "name": "Jeton-Deadline-Ms",
         "in": "header",
@@ -185,15 +188,15 @@ fn fixed_paths() -> Map<String, Value> {
         "description": "This document.",
         "content": { "application/json": { "schema": { "type": "object" } } },
     } });
-    let served = [
+    let endpoints = [
         ("/livez", get("livez", "Whether this process answers; needs no quorum.", live)),
         ("/readyz", get("readyz", "Whether this node serves, with a quorum behind it.", ready)),
         ("/metrics", get("metrics", "Metrics, for Prometheus.", page)),
         ("/openapi.json", get("openapi", "This document.", document_response)),
         (super::server_sent_events::PATH, watch_path()),
     ];
-    let served = served.into_iter().map(|(path, item)| (path.to_owned(), item));
-    let mut paths: Map<_, _> = served.collect();
+    let endpoints = endpoints.into_iter().map(|(path, item)| (path.to_owned(), item));
+    let mut paths: Map<_, _> = endpoints.collect();
 
     // Each OAuth endpoint exists with and without a tenant in its path.
     let tenant = json!({

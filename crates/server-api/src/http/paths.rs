@@ -13,7 +13,7 @@ use jeton_server_base::access;
 use jeton_server_base::calls::descriptors::API;
 use prost_reflect::MethodDescriptor;
 
-use super::batch::PIPELINE;
+use super::batch::PIPELINE_METHOD;
 
 /// Prefix of the API's packages.
 const PACKAGE_PREFIX: &str = "jeton.";
@@ -26,12 +26,12 @@ pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
         for method in service.methods() {
             // Streaming methods get no JSON path, except for the pipeline.
             let is_stream = method.is_client_streaming() || method.is_server_streaming();
-            if is_stream && method.full_name() != PIPELINE {
+            if is_stream && method.full_name() != PIPELINE_METHOD {
                 continue;
             }
 
-            let folder = package.replace('.', "/");
-            let path = format!("/{folder}/{}/{}", service.name(), method.name());
+            let package_path = package.replace('.', "/");
+            let path = format!("/{package_path}/{}/{}", service.name(), method.name());
             methods.insert(path, method);
         }
     }
@@ -39,7 +39,7 @@ pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
 }
 
 /// Returns the gRPC path for an HTTP path, or `None` if there is no such method.
-pub fn method_at(path: &str) -> Option<String> {
+pub fn to_grpc_path(path: &str) -> Option<String> {
     let (package, method) = match path.strip_prefix("/v1/") {
         Some(method) => ("jeton.v1", method),
         None => ("jeton.admin.v1", path.strip_prefix("/admin/v1/")?),
@@ -56,11 +56,11 @@ mod tests {
     fn http_paths_map_to_their_grpc_methods() {
         for (path, method) in methods() {
             let name = format!("/{}/{}", method.parent_service().full_name(), method.name());
-            assert_eq!(method_at(&path), Some(name));
+            assert_eq!(to_grpc_path(&path), Some(name));
         }
 
         for other in ["/livez", "/v1/TokenService/Nothing", "/t/acme/oauth2/revoke"] {
-            assert_eq!(method_at(other), None, "{other}");
+            assert_eq!(to_grpc_path(other), None, "{other}");
         }
     }
 

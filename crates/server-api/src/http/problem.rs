@@ -110,13 +110,13 @@ impl IntoResponse for Problem {
         }
 
         // The body has the retry delay in milliseconds. The header needs whole seconds.
-        let mut retry_after = None;
-        if let Some(after) = failure.retry_after {
-            let ms = millis(after);
+        let mut retry_after_secs = None;
+        if let Some(delay) = failure.retry_after {
+            let ms = millis(delay);
             problem["retryAfterMs"] = Value::from(ms);
-            retry_after = Some(ms.div_ceil(1_000).max(1));
+            retry_after_secs = Some(ms.div_ceil(1_000).max(1));
         } else if status == StatusCode::SERVICE_UNAVAILABLE {
-            retry_after = Some(DEFAULT_RETRY_AFTER_SECS);
+            retry_after_secs = Some(DEFAULT_RETRY_AFTER_SECS);
         }
 
         let head = [(CONTENT_TYPE, "application/problem+json"), (CACHE_CONTROL, "no-store")];
@@ -130,7 +130,7 @@ impl IntoResponse for Problem {
             let scope = HeaderValue::from_static("Bearer error=\"insufficient_scope\"");
             headers.insert(WWW_AUTHENTICATE, scope);
         }
-        if let Some(seconds) = retry_after {
+        if let Some(seconds) = retry_after_secs {
             headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
         }
         response
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_keeps_its_details() {
+    async fn problem_response_contains_all_failure_details() {
         let failure = Failure::new(Code::Unavailable, reason::NOT_PROPOSED, "no leader")
             .not_executed()
             .retry_after(Duration::from_millis(1_200))

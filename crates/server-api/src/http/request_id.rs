@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 use super::transcode::{EncodedMessage, MessageSchema};
 
 /// The header that identifies retries of one request.
-pub(super) const HEADER: &str = "idempotency-key";
+pub(super) const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 /// Maximum length of an idempotency key.
 const KEY_BYTES_MAX: usize = 255;
 /// The name of the request id field in requests that are not operations, such as admin requests.
@@ -45,12 +45,12 @@ pub(super) fn fill_operation(
 /// # Errors
 /// Fails if the `Idempotency-Key` header is needed but invalid.
 pub(super) fn fill_message(
-    shape: &MessageSchema,
+    schema: &MessageSchema,
     parsed: &mut EncodedMessage,
     headers: &HeaderMap,
 ) -> Result<(), Failure> {
-    let Some(number) = shape.missing_field_number(parsed, REQUEST_ID_FIELD) else { return Ok(()) };
-    let name = generate_id(shape.name(), headers, 0)?;
+    let Some(number) = schema.missing_field_number(parsed, REQUEST_ID_FIELD) else { return Ok(()) };
+    let name = generate_id(schema.name(), headers, 0)?;
     prost::encoding::bytes::encode(number, &name.id, &mut parsed.bytes);
     Ok(())
 }
@@ -61,7 +61,7 @@ fn generate_id(
     headers: &HeaderMap,
     index: u64,
 ) -> Result<v1::RequestName, Failure> {
-    let id = match key(headers)? {
+    let id = match parse_idempotency_key(headers)? {
         None => Bytes::copy_from_slice(&random::<16>()?),
         Some(key) => {
             let digest = Sha256::new().chain_update(request_type).chain_update([0]);
@@ -74,8 +74,8 @@ fn generate_id(
 
 /// Returns the value of the `Idempotency-Key` header, if any. Strips the quotes that some clients
 /// add because they send the key as a structured field (RFC 8941).
-fn key(headers: &HeaderMap) -> Result<Option<&str>, Violation> {
-    let mut values = headers.get_all(HEADER).iter();
+fn parse_idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Violation> {
+    let mut values = headers.get_all(IDEMPOTENCY_KEY_HEADER).iter();
     let Some(first) = values.next() else { return Ok(None) };
     let text = first.to_str().ok().map(|text| text.trim().trim_matches('"'));
     match text.filter(|text| !text.is_empty() && text.len() <= KEY_BYTES_MAX) {
@@ -95,13 +95,13 @@ mod tests {
     fn headers(key: Option<&'static str>) -> HeaderMap {
         let mut headers = HeaderMap::new();
         if let Some(key) = key {
-            headers.insert(HEADER, key.parse().expect("a header value"));
+            headers.insert(IDEMPOTENCY_KEY_HEADER, key.parse().expect("a header value"));
         }
         headers
     }
 
     /// Returns the id that is assigned to a request.
-    fn id(mut request: Request, key: Option<&'static str>) -> Result<Bytes, Failure> {
+    fn assign_id(mut request: Request, key: Option<&'static str>) -> Result<Bytes, Failure> {
         fill_operation(&mut request, &headers(key), 0)?;
         let name = operation::name(&mut request).expect("a mutation").take();
         Ok(name.expect("an id is assigned").id)
@@ -111,7 +111,7 @@ mod tests {
     fn request_id_is_derived_from_idempotency_key_and_method() {
         let revoke = || Request::RevokeWhere(v1::RevokeWhereRequest::default());
         let end = || Request::EndSession(v1::EndSessionRequest::default());
-        let assigned_id = |request, key| id(request, key).expect("an id is assigned");
+        let assigned_id = |request, key| assign_id(request, key).expect("an id is assigned");
 
         assert_eq!(assigned_id(revoke(), Some("a")), assigned_id(revoke(), Some("\"a\"")));
         assert_ne!(assigned_id(revoke(), Some("a")), assigned_id(revoke(), Some("b")));
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(preserved, explicit.id, "an explicit id must not be replaced");
 
         for bad in ["", "\"\"", "  "] {
-            assert_eq!(id(revoke(), Some(bad)).expect_err(bad).reason, "INVALID_REQUEST");
+            assert_eq!(assign_id(revoke(), Some(bad)).expect_err(bad).reason, "INVALID_REQUEST");
         }
     }
 
@@ -139,10 +139,10 @@ mod tests {
             assert_eq!(input.full_name(), format!("jeton.v1.{method}Request"));
         }
 
-        let shape = transcode::schema("jeton.admin.v1.CreateTenantRequest");
+        let schema = transcode::schema("jeton.admin.v1.CreateTenantRequest");
         let with_id = |json: &[u8], key| {
-            let mut parsed = transcode::parse(shape, json).expect("a request");
-            fill_message(shape, &mut parsed, &headers(key)).map(|()| parsed.bytes)
+            let mut parsed = transcode::parse(schema, json).expect("a request");
+            fill_message(schema, &mut parsed, &headers(key)).map(|()| parsed.bytes)
         };
 
         let by_key = with_id(b"{}", Some("a")).expect("an id is assigned");

@@ -108,9 +108,9 @@ pub fn failure_response<B>(request: &http::Request<B>, failure: Failure) -> Resp
         return Problem::from(failure).into_response();
     }
 
-    let wait =
+    let retry_ms =
         failure.retry_after.map_or(RECONNECT_DELAY_MS, |wait| wait.as_millis().max(1) as u64);
-    let text = format!("retry: {wait}\n{}", final_event(&failure));
+    let text = format!("retry: {retry_ms}\n{}", final_event(&failure));
     event_stream_response(stream::iter([text]))
 }
 
@@ -159,7 +159,7 @@ async fn send_events(
     sender: &EventSender,
 ) -> Result<(), Status> {
     let WatchParameters { tenant, snapshot, from, is_cursor_in_url } = parameters;
-    let mut watching = None;
+    let mut active_watch = None;
     let mut text = String::new();
 
     // Try to start without a snapshot, unless the caller wants one and has no position.
@@ -169,7 +169,7 @@ async fn send_events(
             .map_err(|status| Failure::from(&status))
         {
             Ok((cursor, event_watch)) => {
-                watching = Some(event_watch);
+                active_watch = Some(event_watch);
                 text = format_event(
                     "started",
                     Some(&event_id(&cursor)),
@@ -185,14 +185,14 @@ async fn send_events(
         // That event clears the client's `Last-Event-ID`, so close the stream and let it reconnect.
         // A position in the URL can't be cleared and would fail forever, so in that case a snapshot
         // follows at once.
-        if watching.is_none() && !is_cursor_in_url {
+        if active_watch.is_none() && !is_cursor_in_url {
             return send(sender, text).await;
         }
     }
 
     // If no watch has started, send a snapshot, and watch from the snapshot's position.
-    let mut watching = match watching {
-        Some(watching) => watching,
+    let mut active_watch = match active_watch {
+        Some(active_watch) => active_watch,
         None => {
             text += &format_event("snapshot", None, "{}");
             let request = v1::SnapshotRevocationsRequest { tenant: tenant.clone() };
@@ -222,7 +222,7 @@ async fn send_events(
         send(sender, text).await?;
         text = tokio::select! {
             () = sender.closed() => return Ok(()),
-            next = watching.next() => next?,
+            next = active_watch.next() => next?,
         };
     }
 }
@@ -262,9 +262,11 @@ impl WatchParameters {
         };
 
         // A reconnecting client sends both `from` and the header. The header is newer.
-        let last = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
-        let from = match last {
-            Some(last) => Some(("Last-Event-ID", last.to_str().unwrap_or_default())),
+        let last_event_id = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
+        let from = match last_event_id {
+            Some(last_event_id) => {
+                Some(("Last-Event-ID", last_event_id.to_str().unwrap_or_default()))
+            }
             None => form.get("from").map(|from| ("from", from)),
         };
         let from = from.map(|(field, text)| {
@@ -273,7 +275,7 @@ impl WatchParameters {
         });
 
         let tenant = tenant.to_owned();
-        let is_cursor_in_url = last.is_none();
+        let is_cursor_in_url = last_event_id.is_none();
         Ok(Self { tenant, snapshot, from: from.transpose()?, is_cursor_in_url })
     }
 }
@@ -403,9 +405,9 @@ fn parse_event_id(text: &str) -> Option<v1::FeedPosition> {
     let at = parts.next()?;
     let cluster: [u8; size_of::<ClusterId>()] = hex::decode_array(cluster)?;
 
-    let is_plain = parts.next().is_none()
+    let is_well_formed = parts.next().is_none()
         && [position, at].iter().all(|number| number.bytes().all(|b| b.is_ascii_digit()));
-    if !is_plain {
+    if !is_well_formed {
         return None;
     }
     Some(v1::FeedPosition {
@@ -448,8 +450,8 @@ mod tests {
         let both =
             parse(&format!("tenant=acme&from={}", cursor(1)), Some(&cursor(2))).expect("valid");
         assert_eq!(both.from.map(|cursor| cursor.position), Some(2));
-        let again = parse("tenant=acme&snapshot=true", Some("")).expect("valid");
-        assert!(again.snapshot && again.from.is_none());
+        let after_reset = parse("tenant=acme&snapshot=true", Some("")).expect("valid");
+        assert!(after_reset.snapshot && after_reset.from.is_none());
 
         for bad in ["", "tenant=", "tenant=a&tenant=b", "tenant=a&x=1", "tenant=a&snapshot=1"] {
             assert_eq!(parse(bad, None).err().expect(bad).reason, "INVALID_REQUEST", "{bad}");

@@ -50,7 +50,7 @@ pub(super) struct MessageSchema {
 struct Field {
     number: u32,
     /// The field's JSON key, ready for printing with quotes and colon, such as `"familyId":`.
-    label: String,
+    json_key: String,
     repeated: bool,
     /// Whether the field may be absent. Other fields are printed even if they are 0 or empty.
     has_presence: bool,
@@ -173,7 +173,7 @@ impl Field {
 
         Self {
             number: field.number(),
-            label: format!("\"{}\":", field.json_name()),
+            json_key: format!("\"{}\":", field.json_name()),
             repeated: field.is_list(),
             has_presence: field.supports_presence(),
             oneof: oneof.and_then(|oneof| oneofs.iter().position(|candidate| *candidate == oneof)),

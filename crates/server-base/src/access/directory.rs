@@ -46,7 +46,7 @@ pub(super) struct Directory {
 
 #[derive(Default)]
 struct IdentityIndex {
-    changes: u64,
+    change_count: u64,
     by_certificate: HashMap<Arc<str>, CallerIdentity>,
     by_key: HashMap<KeyHash, (CallerIdentity, Option<UnixMs>)>,
 }
@@ -75,18 +75,19 @@ impl Directory {
         let Some(node) = self.node.get() else { return Ok(self.index.load_full()) };
         let index = self.index.load_full();
 
-        let fresh = node.view(|rows, _| {
+        let update = node.view(|rows, _| {
             let changes = identity::change_count(rows)?;
-            if changes == index.changes {
+            if changes == index.change_count {
                 return Ok(None);
             }
             identity::identities(rows).map(|identities| Some((changes, identities)))
         });
-        let Some((changes, identities)) = fresh.map_err(|error| state_unreadable(&error))? else {
+        let Some((change_count, identities)) = update.map_err(|error| state_unreadable(&error))?
+        else {
             return Ok(index);
         };
 
-        let mut index = IdentityIndex { changes, ..IdentityIndex::default() };
+        let mut index = IdentityIndex { change_count, ..IdentityIndex::default() };
         for (name, row) in identities {
             let name = Arc::from(name.as_str());
             let grants = row.identity.grants.into();
@@ -138,10 +139,12 @@ impl Directory {
             // An operator named in the settings has the operator role, whatever the cluster's state
             // contains. Otherwise one change to the state could lock out all operators.
             (identity, Some(operator)) => {
-                let name = identity
-                    .map_or_else(|| Arc::from(&**operator), |certificate| certificate.name.clone());
-                let mut grants =
-                    identity.map_or_else(Vec::new, |certificate| certificate.grants.to_vec());
+                let name = identity.map_or_else(
+                    || Arc::from(&**operator),
+                    |stored_identity| stored_identity.name.clone(),
+                );
+                let mut grants = identity
+                    .map_or_else(Vec::new, |stored_identity| stored_identity.grants.to_vec());
                 grants.push(Grant { role: Role::Operator, tenant: None });
                 return Ok(CallerIdentity { name, grants: grants.into() });
             }

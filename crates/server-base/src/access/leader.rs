@@ -28,12 +28,12 @@ pub(super) async fn request_identity(
     node: &Node,
     credentials: &Credentials<'_>,
 ) -> Option<LeaderResponse> {
-    let key =
+    let to_api_key =
         |hash: KeyHash| ApiKey { sha256: Bytes::copy_from_slice(&hash.0), ..Default::default() };
     let names = credentials.certificate.iter().flat_map(|certificate| certificate.names.all());
     let request = Identity {
         certificates: names.map(Into::into).collect(),
-        keys: credentials.key.map(key).into_iter().collect(),
+        keys: credentials.key.map(to_api_key).into_iter().collect(),
         ..Default::default()
     };
 

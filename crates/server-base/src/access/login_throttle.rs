@@ -90,6 +90,10 @@ mod tests {
 
         tokio::time::advance(REFUSAL_DELAY_MAX + FAILURE_TTL).await;
         let now = Instant::now();
-        assert_eq!(throttle.schedule_response([10, 0, 0, 1].into(), now), now, "the count has expired");
+        assert_eq!(
+            throttle.schedule_response([10, 0, 0, 1].into(), now),
+            now,
+            "the count has expired"
+        );
     }
 }

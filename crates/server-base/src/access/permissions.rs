@@ -232,12 +232,15 @@ mod tests {
         }
 
         for part in jeton_wire::operations!(parts) {
-            let (Some(InTenant(part)), Some(InTenant(transaction_roles))) =
+            let (Some(InTenant(part_roles)), Some(InTenant(transaction_roles))) =
                 (for_method(part.path()), for_method(Kind::Transact.path()))
             else {
                 panic!("{part:?}")
             };
-            assert!(transaction_roles.iter().all(|role| part.contains(role)), "{part:?}");
+            assert!(
+                transaction_roles.iter().all(|role| part_roles.contains(role)),
+                "{part_roles:?}"
+            );
         }
     }
 }

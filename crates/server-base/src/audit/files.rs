@@ -51,7 +51,7 @@ const NUMBER_DIGITS: usize = 6;
 pub(super) struct ChainHead {
     pub(super) key: KeyMaterial,
     pub(super) sequence: u64,
-    pub(super) code: Mac,
+    pub(super) mac: Mac,
 }
 
 /// Rotation, retention and encryption settings of the audit log.
@@ -124,7 +124,7 @@ impl AuditFiles {
                 let mut key = [0; 32];
                 getrandom::fill(&mut key).map_err(io::Error::other)?;
                 disk::replace(key_disk, key_file, hex::encode(&key).as_bytes())?;
-                ChainHead { key: KeyMaterial(key), sequence: 0, code: Mac([0; 16]) }
+                ChainHead { key: KeyMaterial(key), sequence: 0, mac: Mac([0; 16]) }
             }
         };
 
@@ -153,7 +153,7 @@ impl AuditFiles {
 
     /// Compares the log with the last line that was reported to the cluster. If the file ends
     /// before that line, logs a warning and continues the chain after the reported line.
-    pub(super) fn reconcile_with_cluster(&mut self, sequence: u64, code: Mac) {
+    pub(super) fn reconcile_with_cluster(&mut self, sequence: u64, mac: Mac) {
         if sequence > self.head.sequence {
             warn!(
                 there = self.head.sequence,
@@ -161,7 +161,7 @@ impl AuditFiles {
                 "lines are missing at the end of the audit log"
             );
             self.head.sequence = sequence;
-            self.head.code = code;
+            self.head.mac = mac;
         }
     }
 
@@ -180,7 +180,7 @@ impl AuditFiles {
         for line in lines {
             let previous_mac = match head.sequence {
                 0 => String::new(),
-                _ => hex::encode(&head.code.0),
+                _ => hex::encode(&head.mac.0),
             };
             head.sequence += 1;
             let line = format!(
@@ -188,8 +188,8 @@ impl AuditFiles {
                  \"jeton.after\":\"{previous_mac}\"",
                 head.sequence, self.chain
             );
-            head.code = audit::line_mac(&head.key, &Sha256::digest(&line).into());
-            text += &format!("{line},\"jeton.code\":\"{}\"}}\n", hex::encode(&head.code.0));
+            head.mac = audit::line_mac(&head.key, &Sha256::digest(&line).into());
+            text += &format!("{line},\"jeton.code\":\"{}\"}}\n", hex::encode(&head.mac.0));
         }
 
         if self.limits.encrypt {
@@ -229,20 +229,20 @@ impl AuditFiles {
             return Ok(None);
         }
 
-        let mut full = Vec::new();
+        let mut full_files = Vec::new();
         for (_, file) in rotated_files(self.disk.as_ref(), &self.path)? {
             if self.disk.open(&file)?.len()? >= self.limits.file_bytes {
-                full.push(file);
+                full_files.push(file);
             }
         }
 
         let key = &self.head.key;
-        while full.len() > self.limits.files {
-            let oldest = full.remove(0);
+        while full_files.len() > self.limits.files {
+            let oldest = full_files.remove(0);
             if let Some(last) = last_authentic_line(&self.disk.open(&oldest)?.read_all()?, key) {
-                let next = first_authentic_line(&self.disk.open(&full[0])?.read_all()?, key);
-                let before = next.map_or(0, |next| next.sequence - 1);
-                return Ok(Some((oldest, last.sequence.min(before))));
+                let next = first_authentic_line(&self.disk.open(&full_files[0])?.read_all()?, key);
+                let sequence_before_next = next.map_or(0, |next| next.sequence - 1);
+                return Ok(Some((oldest, last.sequence.min(sequence_before_next))));
             }
         }
 
@@ -324,10 +324,10 @@ fn verify_line(line: &[u8], key: &KeyMaterial) -> Option<ChainHead> {
     let line = std::str::from_utf8(decrypted.as_deref().unwrap_or(line)).ok()?;
     let signed_part = &line[..line.rfind(MAC_FIELD_PREFIX)?];
 
-    let end: LineTrailer = serde_json::from_str(line).ok()?;
-    let code = Mac(hex::decode_array(&end.code)?);
-    let is_authentic = audit::line_mac(key, &Sha256::digest(signed_part).into()) == code;
-    is_authentic.then(|| ChainHead { key: key.clone(), sequence: end.sequence, code })
+    let trailer: LineTrailer = serde_json::from_str(line).ok()?;
+    let mac = Mac(hex::decode_array(&trailer.code)?);
+    let is_authentic = audit::line_mac(key, &Sha256::digest(signed_part).into()) == mac;
+    is_authentic.then(|| ChainHead { key: key.clone(), sequence: trailer.sequence, mac })
 }
 
 /// Reads the key from its file, if there is one.
@@ -354,20 +354,20 @@ fn rotated_files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(u64, PathBuf)>
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
 
-    let number = |file: &String| {
+    let parse_suffix = |file: &String| {
         let number = file.strip_prefix(&name)?.strip_prefix('.')?;
         let is_rotated =
             number.len() >= NUMBER_DIGITS && number.bytes().all(|byte| byte.is_ascii_digit());
         is_rotated.then(|| number.parse().ok()).flatten()
     };
 
-    let mut found: Vec<(u64, PathBuf)> = disk
+    let mut rotated: Vec<(u64, PathBuf)> = disk
         .list(dir)?
         .iter()
-        .filter_map(|file| number(file).map(|number| (number, path.with_file_name(file))))
+        .filter_map(|file| parse_suffix(file).map(|number| (number, path.with_file_name(file))))
         .collect();
-    found.sort();
-    Ok(found)
+    rotated.sort();
+    Ok(rotated)
 }
 
 fn rotated_path(path: &Path, number: u64) -> PathBuf {
@@ -395,24 +395,24 @@ mod tests {
     }
 
     /// Returns the number and action of each authentic line, and asserts that the MACs are chained.
-    fn lines(disk: &MemDisk, key: &KeyMaterial) -> Vec<(u64, String)> {
-        let mut before: Option<(u64, String)> = None;
-        let mut found = Vec::new();
+    fn read_lines(disk: &MemDisk, key: &KeyMaterial) -> Vec<(u64, String)> {
+        let mut previous: Option<(u64, String)> = None;
+        let mut authentic_lines = Vec::new();
         for file in files(disk, Path::new(PATH)).unwrap() {
             for line in disk.open(&file).unwrap().read_all().unwrap().split(|byte| *byte == b'\n') {
                 let Some(head) = last_authentic_line(line, key) else { continue };
                 let parsed: serde_json::Value = serde_json::from_slice(line).unwrap();
-                if let Some((sequence, code)) = before
+                if let Some((sequence, code)) = previous
                     && sequence + 1 == head.sequence
                 {
                     assert_eq!(parsed["jeton.after"], code);
                 }
-                before = Some((head.sequence, hex::encode(&head.code.0)));
+                previous = Some((head.sequence, hex::encode(&head.mac.0)));
                 let name = parsed["event.action"].as_str().unwrap().to_owned();
-                found.push((head.sequence, name));
+                authentic_lines.push((head.sequence, name));
             }
         }
-        found
+        authentic_lines
     }
 
     #[test]
@@ -429,9 +429,12 @@ mod tests {
             }
         }
 
-        let found = lines(&disk, &key);
-        assert_eq!(found.len(), 18);
-        assert!(found.iter().zip(1..).all(|((sequence, _), nth)| *sequence == nth), "{found:?}");
+        let written_lines = read_lines(&disk, &key);
+        assert_eq!(written_lines.len(), 18);
+        assert!(
+            written_lines.iter().zip(1..).all(|((sequence, _), nth)| *sequence == nth),
+            "{written_lines:?}"
+        );
         assert!(files(&disk, Path::new(PATH)).unwrap().len() > 2, "full files are rotated");
 
         disk.remove(Path::new(PATH)).unwrap();
@@ -482,7 +485,7 @@ mod tests {
                 }
                 Ok(())
             };
-            let done = write().is_ok();
+            let has_finished = write().is_ok();
 
             disk.crash(match calls % 3 {
                 0 => Loss::Nothing,
@@ -493,18 +496,18 @@ mod tests {
             let mut log = open(&disk, 1_500).unwrap();
             log.append(&[line("behind it")]).unwrap();
             let key = log.head().key.clone();
-            let found = log.head().sequence;
+            let last_sequence = log.head().sequence;
 
             assert!(
-                found > acknowledged,
-                "{calls}: {acknowledged} lines were acknowledged, but only {found} exist"
+                last_sequence > acknowledged,
+                "{calls}: {acknowledged} lines were acknowledged, but only {last_sequence} exist"
             );
             let lines: Vec<u64> =
-                lines(&disk, &key).into_iter().map(|(sequence, _)| sequence).collect();
+                read_lines(&disk, &key).into_iter().map(|(sequence, _)| sequence).collect();
             assert!((1..=acknowledged).all(|line| lines.contains(&line)), "{calls}: {lines:?}");
             assert!(lines.is_sorted_by(|earlier, later| earlier < later), "{calls}: {lines:?}");
 
-            if done {
+            if has_finished {
                 break;
             }
         }
@@ -533,12 +536,17 @@ mod tests {
 
         let mut log = open(&disk, u64::MAX).unwrap();
         log.append(&[line("own")]).unwrap();
-        assert_eq!(lines(&disk, &former_key), [(1, "former".to_owned())]);
-        assert_eq!(lines(&disk, &log.head().key), [(1, "own".to_owned())]);
+        assert_eq!(read_lines(&disk, &former_key), [(1, "former".to_owned())]);
+        assert_eq!(read_lines(&disk, &log.head().key), [(1, "own".to_owned())]);
 
         let paths = files(&disk, path).unwrap();
-        let last = |file: &PathBuf| disk.open(file).unwrap().read_all().unwrap().last().copied();
-        assert_eq!(paths.iter().map(last).collect::<Vec<_>>(), [Some(b'\n'); 2], "no partial lines");
+        let last_byte =
+            |file: &PathBuf| disk.open(file).unwrap().read_all().unwrap().last().copied();
+        assert_eq!(
+            paths.iter().map(last_byte).collect::<Vec<_>>(),
+            [Some(b'\n'); 2],
+            "no partial lines"
+        );
     }
 
     #[test]
@@ -553,7 +561,7 @@ mod tests {
         disk.damage(path, |bytes| bytes.truncate(bytes.len() / 2));
         let mut log = open(&disk, u64::MAX).unwrap();
         assert_eq!(log.head().sequence, 1);
-        log.reconcile_with_cluster(head.sequence, head.code);
+        log.reconcile_with_cluster(head.sequence, head.mac);
         log.append(&[line("four")]).unwrap();
 
         // Empty the file while the node runs.
@@ -563,7 +571,7 @@ mod tests {
         // Corrupt the only line in the file.
         disk.damage(path, |bytes| bytes[3] = 0);
         log.append(&[line("six")]).unwrap();
-        assert_eq!(lines(&disk, &head.key), [(6, "six".to_owned())]);
+        assert_eq!(read_lines(&disk, &head.key), [(6, "six".to_owned())]);
         assert!(disk.content(path).unwrap().contains(&0), "the corrupt line is kept");
         assert_eq!(open(&disk, u64::MAX).unwrap().head().sequence, 6);
     }
@@ -579,7 +587,7 @@ mod tests {
 
         disk.limit(None);
         log.append(&[line("after")]).unwrap();
-        let names = lines(&disk, &log.head().key);
+        let names = read_lines(&disk, &log.head().key);
         assert_eq!(names, [(1, "before".to_owned()), (2, "after".to_owned())]);
     }
 
@@ -606,6 +614,6 @@ mod tests {
         assert_eq!(last, 1);
         log.remove(&oldest).unwrap();
         assert_eq!(log.next_file_to_prune().unwrap(), None);
-        assert_eq!(lines(&disk, &log.head().key).len(), 3);
+        assert_eq!(read_lines(&disk, &log.head().key).len(), 3);
     }
 }

@@ -115,12 +115,12 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
 
     if let Some(request) = event.request {
         let bytes = request.to_string().len();
-        let logged = if bytes <= REQUEST_BYTES_MAX {
+        let request_json = if bytes <= REQUEST_BYTES_MAX {
             request.clone()
         } else {
             format!("({bytes} bytes, which is too long for a line)").into()
         };
-        put("jeton.request", logged);
+        put("jeton.request", request_json);
     }
 
     let mut line = redact_secrets(Value::Object(fields).to_string());
@@ -138,12 +138,12 @@ pub(super) fn truncate_field(text: &str) -> &str {
 pub(super) fn redact_secrets(mut text: String) -> String {
     for prefix in SECRET_PREFIXES {
         let mut offset = 0;
-        while let Some(found) = text[offset..].find(prefix) {
-            offset += found + prefix.len();
+        while let Some(prefix_offset) = text[offset..].find(prefix) {
+            offset += prefix_offset + prefix.len();
             let is_secret_byte = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
-            let bytes = text[offset..].bytes().take_while(is_secret_byte).count();
-            if bytes >= SECRET_BYTES_MIN {
-                text.replace_range(offset..offset + bytes, "…");
+            let secret_len = text[offset..].bytes().take_while(is_secret_byte).count();
+            if secret_len >= SECRET_BYTES_MIN {
+                text.replace_range(offset..offset + secret_len, "…");
             }
         }
     }

@@ -64,8 +64,9 @@ impl Audit {
 
         // Buffer the body, because both the audit line and the handler need it.
         let (parts, body) = request.into_parts();
-        let read = axum::body::to_bytes(axum::body::Body::new(body), REQUEST_BYTES_MAX).await;
-        let Ok(bytes) = read else {
+        let read_result =
+            axum::body::to_bytes(axum::body::Body::new(body), REQUEST_BYTES_MAX).await;
+        let Ok(bytes) = read_result else {
             let message =
                 format!("the request was cut off, or has more than {REQUEST_BYTES_MAX} bytes");
             let failure = Failure::new(Code::InvalidArgument, reason::INVALID_REQUEST, message);
@@ -76,8 +77,8 @@ impl Audit {
         let json = bytes
             .get(GRPC_HEADER_BYTES..)
             .and_then(|message| request_json::call_to_json(&path, message));
-        let text = |name: &str| json.as_ref()?.get(name)?.as_str();
-        let tenant = text("tenant");
+        let string_field = |name: &str| json.as_ref()?.get(name)?.as_str();
+        let tenant = string_field("tenant");
         let request = json.as_ref().filter(|value| !is_empty(value));
         let event =
             |outcome| AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };

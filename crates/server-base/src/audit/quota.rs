@@ -26,7 +26,7 @@ struct AggregationKey {
 /// Counts the audit lines of the current second, and aggregates the events beyond the quota.
 #[derive(Default)]
 pub(super) struct LineQuota {
-    written: u32,
+    lines_written: u32,
     aggregated: HashMap<AggregationKey, u64>,
 }
 
@@ -34,8 +34,8 @@ impl LineQuota {
     /// Returns `true` if the event may be written as its own line. If the quota is used up, adds
     /// the event to an aggregate and returns `false`.
     pub(super) fn try_acquire(&mut self, event: &AuditEvent<'_>) -> bool {
-        if self.written < LINES_PER_SEC_MAX {
-            self.written += 1;
+        if self.lines_written < LINES_PER_SEC_MAX {
+            self.lines_written += 1;
             return true;
         }
 

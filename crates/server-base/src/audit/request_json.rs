@@ -121,14 +121,14 @@ mod tests {
         };
         let request = admin::SetIdentityRequest { identity: Some(identity) }.encode_to_vec();
 
-        let logged =
-            call_to_json("/jeton.admin.v1.AccessService/SetIdentity", &request).expect("a valid request");
+        let request_json = call_to_json("/jeton.admin.v1.AccessService/SetIdentity", &request)
+            .expect("a valid request");
         let expected = json!({ "identity": {
             "name": "web",
             "keys": [{ "number": 2 }],
             "grants": [{ "role": "ROLE_AUDITOR", "tenant": "acme" }],
         }});
-        assert_eq!(logged, expected);
+        assert_eq!(request_json, expected);
 
         assert_eq!(call_to_json("/jeton.admin.v1.AccessService/SetIdentity", &[0xff]), None);
         assert_eq!(call_to_json("/nothing", &[]), None);

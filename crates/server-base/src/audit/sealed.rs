@@ -18,14 +18,17 @@ use jeton_core::command::KeyMaterial;
 const LINE_PREFIX: &str = "{\"jeton.sealed\":\"";
 const LINE_SUFFIX: &str = "\"}";
 
-fn cipher(key: &KeyMaterial) -> LessSafeKey {
+fn derive_cipher(key: &KeyMaterial) -> LessSafeKey {
     let secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.0), b"jeton/audit/lines/1");
-    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, secret.as_ref()).expect("an HMAC-SHA256 tag has the length of an AES-256 key"))
+    LessSafeKey::new(
+        UnboundKey::new(&AES_256_GCM, secret.as_ref())
+            .expect("an HMAC-SHA256 tag has the length of an AES-256 key"),
+    )
 }
 
 /// Encrypts each line.
 pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
-    let cipher = cipher(key);
+    let cipher = derive_cipher(key);
     let mut sealed = String::new();
     for line in lines.lines() {
         let mut nonce = [0; NONCE_LEN];
@@ -54,5 +57,5 @@ pub fn open(line: &[u8], key: &KeyMaterial) -> Option<Vec<u8>> {
     let mut sealed = STANDARD.decode(sealed).ok()?;
     let (nonce, ciphertext) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
     let nonce = Nonce::assume_unique_for_key(*nonce);
-    cipher(key).open_in_place(nonce, Aad::empty(), ciphertext).ok().map(|line| line.to_vec())
+    derive_cipher(key).open_in_place(nonce, Aad::empty(), ciphertext).ok().map(|line| line.to_vec())
 }

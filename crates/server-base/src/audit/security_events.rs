@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reuse_is_one_line_with_family_tenant_and_circumstances() {
+    fn reuse_is_logged_as_one_line_with_family_tenant_and_details() {
         let reuse = Reuse {
             class: ReuseClass::Ancestor,
             age: Some(DurationMs(40)),

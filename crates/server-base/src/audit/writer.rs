@@ -101,16 +101,16 @@ impl AuditWriter {
 
     /// Writes a line, and returns whether it was written in time.
     pub(super) async fn write(&self, line: String) -> bool {
-        let (done, written) = oneshot::channel();
-        self.send(Job::Line(line, Some(done)));
-        matches!(timeout(WRITE_TIMEOUT, written).await, Ok(Ok(true)))
+        let (result_sender, result_receiver) = oneshot::channel();
+        self.send(Job::Line(line, Some(result_sender)));
+        matches!(timeout(WRITE_TIMEOUT, result_receiver).await, Ok(Ok(true)))
     }
 
     /// Waits up to [`WRITE_TIMEOUT`] until all queued lines are written.
     pub(super) async fn flush(&self) {
-        let (done, written) = oneshot::channel();
-        if self.jobs.try_send(Job::Flush(done)).is_err()
-            || timeout(WRITE_TIMEOUT, written).await.is_err()
+        let (result_sender, result_receiver) = oneshot::channel();
+        if self.jobs.try_send(Job::Flush(result_sender)).is_err()
+            || timeout(WRITE_TIMEOUT, result_receiver).await.is_err()
         {
             error!("the audit log can't keep up: its last lines may be missing");
         } else if self.shared.failing.load(Ordering::Relaxed) {
@@ -184,9 +184,9 @@ fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
 
 /// Removes the files beyond the retention limit. Each removal is first recorded in the log.
 fn prune_files(log: &mut AuditFiles, shared: &WriterState) -> std::io::Result<()> {
-    while let Some((file, last)) = log.next_file_to_prune()? {
-        if last > 0 {
-            log.append(&[(shared.format_event)(WriterEvent::Removed(last))])?;
+    while let Some((file, last_sequence)) = log.next_file_to_prune()? {
+        if last_sequence > 0 {
+            log.append(&[(shared.format_event)(WriterEvent::Removed(last_sequence))])?;
             *shared.head.lock() = log.head().clone();
             shared.counters.written.fetch_add(1, Ordering::Relaxed);
         }
@@ -200,11 +200,11 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
     let mut waiters = Vec::new();
     for job in jobs {
         match job {
-            Job::Line(line, done) => {
+            Job::Line(line, waiter) => {
                 lines.push(line);
-                waiters.extend(done);
+                waiters.extend(waiter);
             }
-            Job::Flush(done) => waiters.push(done),
+            Job::Flush(waiter) => waiters.push(waiter),
             Job::Begin(_) | Job::Retry => {}
         }
     }
@@ -220,8 +220,8 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
         return;
     }
 
-    let written = log.append(&lines);
-    match &written {
+    let result = log.append(&lines);
+    match &result {
         Ok(()) => {
             *shared.head.lock() = log.head().clone();
             shared.counters.written.fetch_add(lines.len() as u64, Ordering::Relaxed);
@@ -239,9 +239,9 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
         }
     }
 
-    for done in waiters {
+    for waiter in waiters {
         // The caller may have timed out.
-        let _ = done.send(written.is_ok());
+        let _ = waiter.send(result.is_ok());
     }
 }
 
@@ -296,8 +296,8 @@ mod tests {
             counter.fetch_add(1, Ordering::Relaxed);
             std::io::sink()
         };
-        let lines = tracing_subscriber::fmt().with_max_level(Level::ERROR).with_writer(writer);
-        tracing::subscriber::with_default(lines.finish(), || run(log, &inbox, &shared));
+        let subscriber = tracing_subscriber::fmt().with_max_level(Level::ERROR).with_writer(writer);
+        tracing::subscriber::with_default(subscriber.finish(), || run(log, &inbox, &shared));
 
         assert_eq!(errors.load(Ordering::Relaxed), 1);
         assert_eq!(shared.counters.lost.load(Ordering::Relaxed), 3);

@@ -129,21 +129,24 @@ mod tests {
     }
 
     #[test]
-    fn missing_malformed_and_passed_timeouts_are_distinguished() {
+    fn missing_malformed_and_expired_timeouts_are_distinguished() {
         let now = Instant::now();
-        let fails = |header| from_metadata(&metadata(header), now).expect_err("refused");
-        let missing = fails(None);
+        let failure_for = |header| from_metadata(&metadata(header), now).expect_err("refused");
+        let missing = failure_for(None);
         assert_eq!((missing.code, &*missing.reason), (Code::InvalidArgument, "DEADLINE_MISSING"));
 
         for header in ["", "S", "5", "5s", "-5S", "123456789S", "5.0S", "+5S"] {
-            let bad = fails(Some(header));
-            assert_eq!(bad.code, Code::InvalidArgument, "{header}");
-            assert!(bad.message.contains("grpc-timeout"), "{header}");
+            let malformed_failure = failure_for(Some(header));
+            assert_eq!(malformed_failure.code, Code::InvalidArgument, "{header}");
+            assert!(malformed_failure.message.contains("grpc-timeout"), "{header}");
         }
 
         for header in ["0m", "1n", "999u", "999999n"] {
-            let passed = fails(Some(header));
-            assert_eq!((passed.code, passed.not_executed), (Code::DeadlineExceeded, true));
+            let expired_failure = failure_for(Some(header));
+            assert_eq!(
+                (expired_failure.code, expired_failure.not_executed),
+                (Code::DeadlineExceeded, true)
+            );
             assert!(has_expired(metadata(Some(header)).as_ref()), "{header}");
         }
 

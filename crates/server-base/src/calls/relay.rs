@@ -138,8 +138,8 @@ mod tests {
     fn first_response_byte_distinguishes_success_from_failure() {
         assert_eq!(&encode_response(Ok(Bytes::from_static(b"done")))[..], b"\0done");
 
-        let refused = encode_response(Err(failures::timed_out()));
-        let failure = decode_message::<v1::Failure>(refused.slice(1..)).expect("a failure");
-        assert_eq!((refused[0], failure.reason.is_empty()), (1, false));
+        let response = encode_response(Err(failures::timed_out()));
+        let failure = decode_message::<v1::Failure>(response.slice(1..)).expect("a failure");
+        assert_eq!((response[0], failure.reason.is_empty()), (1, false));
     }
 }

@@ -116,14 +116,14 @@ impl ClientPort {
 
     /// Accepts the next connection. Returns `None` after an error.
     async fn accept(&self) -> Option<NewConnection> {
-        let socket = self.limit.open.acquire_socket().await;
+        let socket_permit = self.limit.open.acquire_socket().await;
         let accepted = self.listener.accept().await;
         let accepted =
             accepted.and_then(|(stream, from)| stream.set_nodelay(true).map(|()| (stream, from)));
 
         match accepted {
             Ok((stream, from)) => {
-                let probation = self.limit.open.admit(Some(network(from.ip())), socket);
+                let probation = self.limit.open.admit(Some(network(from.ip())), socket_permit);
                 Some(NewConnection { stream, from, caller: None, probation })
             }
             Err(error) => {
@@ -233,14 +233,14 @@ impl Connection {
     fn fail_if_stalled(
         &mut self,
         cx: &mut Context<'_>,
-        written: Poll<io::Result<usize>>,
+        write_result: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        if written.is_ready() {
+        if write_result.is_ready() {
             self.stall_timer = None;
         } else if poll_timer(&mut self.stall_timer, READ_STALL_TIMEOUT, cx) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        written
+        write_result
     }
 
     fn new(
@@ -252,7 +252,7 @@ impl Connection {
         let stream = stream.on_probation(Arc::clone(&probation));
         let slot = limit.admit(remote, probation);
         let _release_guard = ReleaseOnDrop(Arc::clone(&slot));
-        let _open = limit.node.acquire(Resource::Connections, 1);
+        let _open = limit.node_account.acquire(Resource::Connections, 1);
 
         Self {
             stream,
@@ -295,12 +295,12 @@ impl AsyncRead for Connection {
             return Poll::Ready(Ok(()));
         }
 
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if read.is_pending() && self.is_reader_stalled(cx) {
+        let read_result = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if read_result.is_pending() && self.is_reader_stalled(cx) {
             info!("a connection was closed because the client does not read its answers");
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        read
+        read_result
     }
 }
 
@@ -310,8 +310,8 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.fail_if_stalled(cx, written)
+        let write_result = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.fail_if_stalled(cx, write_result)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -327,8 +327,8 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.fail_if_stalled(cx, written)
+        let write_result = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.fail_if_stalled(cx, write_result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -364,7 +364,8 @@ mod tests {
 
         let mut proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"PROXY TCP4 203.0.113.9 10.0.0.1 4711 7401\r\nx").await.expect("sent");
-        let mut forwarded = incoming.next().await.expect("the stream never ends").expect("accepted");
+        let mut forwarded =
+            incoming.next().await.expect("the stream never ends").expect("accepted");
         assert_eq!(&*forwarded.slot.remote.address, "203.0.113.9");
         assert!(forwarded.slot.remote.is_loopback);
         assert_eq!(forwarded.read_u8().await.expect("received"), b'x');

@@ -43,7 +43,7 @@ pub struct ConnectionLimit {
     /// The limit for unread responses on all connections together, in bytes.
     unread_bytes_max: usize,
     /// The total resource usage of all callers.
-    pub node: Arc<Account>,
+    pub node_account: Arc<Account>,
 }
 
 /// The settings of a [`ConnectionLimit`].
@@ -165,11 +165,11 @@ impl ConnectionLimit {
         let capacity = connections_max + excess_max;
         let open = OpenConnections::new(capacity, excess_max, sizes.unidentified_bytes_max);
         let permits = Arc::new(Semaphore::new(connections_max));
-        Self { connections_max, permits, open, unread_bytes_max, node: Arc::default() }
+        Self { connections_max, permits, open, unread_bytes_max, node_account: Arc::default() }
     }
 
     /// Returns the total number of connections accepted since the node started.
-    pub(crate) fn accepted(&self) -> u64 {
+    pub(crate) fn accepted_count(&self) -> u64 {
         self.open.accepted()
     }
 
@@ -179,7 +179,7 @@ impl ConnectionLimit {
     }
 
     /// Returns `Some(connections_max)` if more connections than that are open.
-    pub(crate) fn exceeded(&self) -> Option<usize> {
+    pub(crate) fn exceeded_limit(&self) -> Option<usize> {
         (self.excess() > 0).then_some(self.connections_max)
     }
 
@@ -195,7 +195,10 @@ impl ConnectionLimit {
 
         Arc::new(ConnectionSlot {
             remote: Arc::new(Remote { claim: Some(Arc::clone(&claim)), ..remote }),
-            unread: UnreadResponses::new(Account::for_caller(&self.node), self.unread_bytes_max),
+            unread: UnreadResponses::new(
+                Account::for_caller(&self.node_account),
+                self.unread_bytes_max,
+            ),
             claim,
         })
     }
@@ -307,11 +310,8 @@ mod tests {
             assert!(second.allows(path), "{path}");
         }
         assert!(!second.allows(CALL_PATH) && !anonymous_slot(&limit).allows(CALL_PATH));
-        assert_eq!(limit.exceeded(), Some(1));
-        assert!(
-            !second.wait_for_permit(in_one_second()).await,
-            "the wait ends at the deadline"
-        );
+        assert_eq!(limit.exceeded_limit(), Some(1));
+        assert!(!second.wait_for_permit(in_one_second()).await, "the wait ends at the deadline");
 
         // A waiting call gets the permit when the first connection closes.
         let mut waiting = std::pin::pin!(second.wait_for_permit(in_one_second()));
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn anonymous_connection_yields_to_identified_caller() {
+    async fn anonymous_connection_is_closed_when_an_identified_caller_needs_capacity() {
         let limit = ConnectionLimit::with_capacity(1);
         let first = anonymous_slot(&limit);
         let closed = anonymous_slot(&limit);
@@ -339,6 +339,6 @@ mod tests {
 
         // The identified caller has evicted the anonymous connection.
         first.probation().closed().await;
-        assert!(start.elapsed() < Duration::from_secs(1) && limit.exceeded().is_none());
+        assert!(start.elapsed() < Duration::from_secs(1) && limit.exceeded_limit().is_none());
     }
 }

@@ -43,7 +43,7 @@ impl HttpConnector {
         let proxy = proxy_for(&uri, |name| std::env::var(name).ok())?;
         let is_forwarded = proxy.is_some() && !is_https(&uri);
         let stream = match proxy {
-            None => self.dial(&uri).call(uri).await?,
+            None => self.dialer_for(&uri).call(uri).await?,
             Some(proxy) => self.connect_through(&proxy, &uri).await.map_err(|error| {
                 let proxy = origin(proxy.uri());
                 io::Error::new(error.kind(), format!("{error} (through the proxy {proxy})"))
@@ -52,7 +52,7 @@ impl HttpConnector {
         Ok(HttpConnection { stream, is_forwarded, stall_timer: None })
     }
 
-    fn dial(&self, uri: &Uri) -> Dialer {
+    fn dialer_for(&self, uri: &Uri) -> Dialer {
         if is_https(uri) { Dialer::servers(Arc::clone(&self.tls)) } else { Dialer::plain() }
     }
 
@@ -61,25 +61,26 @@ impl HttpConnector {
         proxy: &Intercept,
         uri: &Uri,
     ) -> io::Result<TokioIo<OutgoingConnection>> {
-        let mut dial = self.dial(proxy.uri());
+        let mut dialer = self.dialer_for(proxy.uri());
         if !is_https(uri) {
-            return dial.call(proxy.uri().clone()).await;
+            return dialer.call(proxy.uri().clone()).await;
         }
 
         // HTTPS needs a CONNECT tunnel, inside which the TLS handshake with the server takes place.
-        let mut tunnel = Tunnel::new(proxy.uri().clone(), dial);
+        let mut tunnel = Tunnel::new(proxy.uri().clone(), dialer);
         if let Some(credentials) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(credentials.clone());
         }
 
-        let tunnel = tunnel.call(uri.clone());
-        let tunnel = async {
-            let stream = tunnel.await.map_err(|error| io::Error::other(error_chain(&error)))?;
+        let connect_future = tunnel.call(uri.clone());
+        let tunnel_stream = async {
+            let stream =
+                connect_future.await.map_err(|error| io::Error::other(error_chain(&error)))?;
             Ok(stream.into_inner())
         };
 
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        self.tls.secure(host, tunnel).await.map(TokioIo::new)
+        self.tls.secure(host, tunnel_stream).await.map(TokioIo::new)
     }
 }
 

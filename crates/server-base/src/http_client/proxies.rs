@@ -15,18 +15,19 @@ pub(super) fn proxy_for(
     uri: &Uri,
     env_var: impl Fn(&str) -> Option<String>,
 ) -> io::Result<Option<Intercept>> {
-    let read = |name: &'static str| {
+    let read_variable = |name: &'static str| {
         let values = [name, &name.to_ascii_lowercase()].map(&env_var).into_iter().flatten();
         values.map(|value| (name, value.trim().to_owned())).find(|(_, value)| !value.is_empty())
     };
 
     let scheme_variable =
         if uri.scheme_str() == Some("https") { "HTTPS_PROXY" } else { "HTTP_PROXY" };
-    let Some((name, proxy)) = read(scheme_variable).or_else(|| read("ALL_PROXY")) else {
+    let Some((name, proxy)) = read_variable(scheme_variable).or_else(|| read_variable("ALL_PROXY"))
+    else {
         return Ok(None);
     };
 
-    let (_, no_proxy) = read("NO_PROXY").unwrap_or_default();
+    let (_, no_proxy) = read_variable("NO_PROXY").unwrap_or_default();
     let intercept_with =
         |proxy: &str| Matcher::builder().all(proxy).no(&no_proxy).build().intercept(uri);
     // Match with a well-formed placeholder proxy, to learn whether `NO_PROXY` exempts the host.
@@ -54,7 +55,7 @@ fn host_ip(uri: &Uri) -> Option<IpAddr> {
 }
 
 pub(super) fn is_loopback(uri: &Uri) -> bool {
-    uri.host() == Some("localhost") || host_ip(uri).is_some_and(|proxy| proxy.is_loopback())
+    uri.host() == Some("localhost") || host_ip(uri).is_some_and(|ip| ip.is_loopback())
 }
 
 /// Returns whether the host is link-local. Cloud metadata services serve a machine's credentials at
@@ -62,7 +63,7 @@ pub(super) fn is_loopback(uri: &Uri) -> bool {
 /// machine.
 fn is_link_local(uri: &Uri) -> bool {
     uri.host() == Some("metadata.google.internal")
-        || matches!(host_ip(uri), Some(IpAddr::V4(proxy)) if proxy.is_link_local())
+        || matches!(host_ip(uri), Some(IpAddr::V4(ip)) if ip.is_link_local())
 }
 
 #[cfg(test)]
@@ -90,11 +91,11 @@ mod tests {
                 pairs.find(|(key, _)| *key == name).map(|(_, value)| value.to_owned())
             };
 
-            let found = match proxy_for(&url.parse().unwrap(), env_var) {
+            let actual = match proxy_for(&url.parse().unwrap(), env_var) {
                 Ok(proxy) => proxy.map_or("direct".to_owned(), |proxy| proxy.uri().to_string()),
                 Err(error) => error.to_string(),
             };
-            assert!(found.starts_with(expected), "{variables}, {url}: {found}");
+            assert!(actual.starts_with(expected), "{variables}, {url}: {actual}");
         }
     }
 }

@@ -30,8 +30,8 @@ pub fn redact_url(url: &str) -> String {
         return if url.is_empty() { "" } else { "…" }.to_owned();
     };
 
-    let has_more = uri.path_and_query().is_some_and(|rest| rest != "/");
-    format!("{}{}", origin(&uri), if has_more { "/…" } else { "" })
+    let has_path_or_query = uri.path_and_query().is_some_and(|rest| rest != "/");
+    format!("{}{}", origin(&uri), if has_path_or_query { "/…" } else { "" })
 }
 
 /// Returns whether a URL may contain a password with an unencoded `/`, `?` or `#`. A URL parser
@@ -39,11 +39,11 @@ pub fn redact_url(url: &str) -> String {
 pub(super) fn has_unescaped_password(url: &str) -> bool {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     rest.split_once(['/', '?', '#'])
-        .is_some_and(|(secret, rest)| secret.contains(':') && rest.contains('@'))
+        .is_some_and(|(authority, rest)| authority.contains(':') && rest.contains('@'))
 }
 
 pub(super) fn host_and_port(uri: &Uri) -> &str {
-    uri.authority().and_then(|secret| secret.as_str().rsplit('@').next()).unwrap_or_default()
+    uri.authority().and_then(|authority| authority.as_str().rsplit('@').next()).unwrap_or_default()
 }
 
 fn user_and_password(uri: &Uri) -> Option<(&str, &str)> {
@@ -79,7 +79,7 @@ fn collect_secrets_with_env<B>(
     let credentials: Vec<&str> = credentials.collect();
 
     // A server may decode basic credentials, and quote the password.
-    let decoded = credentials.iter().filter_map(|secret| {
+    let basic_passwords = credentials.iter().filter_map(|secret| {
         let basic = String::from_utf8(STANDARD.decode(secret).ok()?).ok()?;
         Some(basic.split_once(':')?.1.to_owned())
     });
@@ -87,13 +87,13 @@ fn collect_secrets_with_env<B>(
     // In a URL without a password, the user name may be the secret.
     let password =
         user_and_password(uri).map(|(user, secret)| if secret.is_empty() { user } else { secret });
-    let rest = [Some(uri.path()).filter(|path| *path != "/"), uri.query(), password];
+    let url_parts = [Some(uri.path()).filter(|path| *path != "/"), uri.query(), password];
 
-    let sent = credentials.iter().copied().chain(rest.into_iter().flatten());
-    let forms = sent
+    let raw_secrets = credentials.iter().copied().chain(url_parts.into_iter().flatten());
+    let raw_and_decoded = raw_secrets
         .flat_map(|secret| [secret.into(), percent_decode_str(secret).decode_utf8_lossy().into()]);
-    forms
-        .chain(decoded)
+    raw_and_decoded
+        .chain(basic_passwords)
         .chain(basic_credentials(uri))
         .filter(|secret: &String| !secret.is_empty())
         .collect()
@@ -118,13 +118,14 @@ pub fn redact_text(text: &str, secrets: &[String]) -> String {
     }
 
     // If a secret still occurs, in an escaped form or another case, withhold the whole text.
-    let rest = normalize(&redacted);
+    let normalized_text = normalize(&redacted);
     let is_repeated = |secret: &String| {
         let secret = normalize(secret);
         let mut parts = secret
             .as_bytes()
             .windows(secret.len().clamp(SECRET_PART_BYTES, NORMALIZED_MATCH_BYTES));
-        parts.any(|part| rest.as_bytes().windows(part.len()).any(|window| window == part))
+        parts
+            .any(|part| normalized_text.as_bytes().windows(part.len()).any(|window| window == part))
     };
 
     if secrets.iter().any(is_repeated) {
@@ -144,7 +145,7 @@ fn normalize(text: &str) -> String {
                 .is_some_and(|hex: &str| hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
         };
         // Skip an escape such as `%2F`, `\u002F` or `&amp;` as a whole.
-        let bytes = match first {
+        let consumed_bytes = match first {
             '%' if is_hex(1..3) => 3,
             '\\' if rest[1..].starts_with('u') && is_hex(2..6) => 6,
             '&' => rest.bytes().take(8).position(|byte| byte == b';').unwrap_or(1),
@@ -152,7 +153,7 @@ fn normalize(text: &str) -> String {
         };
 
         normalized.extend(first.is_ascii_alphanumeric().then(|| first.to_ascii_lowercase()));
-        rest = &rest[bytes..];
+        rest = &rest[consumed_bytes..];
     }
     normalized
 }
@@ -168,8 +169,9 @@ mod tests {
         assert_eq!(redact_url("me:pass@rp.example"), "…");
 
         let secrets = collect_secrets(&Request::post(url).body(()).unwrap());
-        let echo = "no /hook/T0KEN99?key=abc123 for Basic bWU6cEBzcw== (p@ss), bad key abc123";
-        assert_eq!(redact_text(echo, &secrets), "no …?… for Basic … (…), bad key …");
+        let error_text =
+            "no /hook/T0KEN99?key=abc123 for Basic bWU6cEBzcw== (p@ss), bad key abc123";
+        assert_eq!(redact_text(error_text, &secrets), "no …?… for Basic … (…), bad key …");
 
         assert_eq!(redact_url("https://me:pa/ss@rp.example"), "…");
         let request = Request::post("/").header(AUTHORIZATION, "Basic bWU6cEBzcw==").body(());
@@ -177,10 +179,10 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_withheld_if_it_repeats_a_secret_in_another_form() {
+    fn error_text_is_withheld_if_it_contains_an_escaped_secret() {
         let secrets = ["t=Query69", "Ab3/xY9+Qw2/Lm8+Tt5=", "Gh5&pL2!wé8", "Signature=0123abcd"];
         let secrets = secrets.map(str::to_owned);
-        for echo in [
+        for error_text in [
             "%3Ft%3DQuery69",
             r"?t\u003dQuery69",
             "bad t=query69",
@@ -188,7 +190,11 @@ mod tests {
             r"Ab3\/xY9\u002BQw2\/Lm8\u002BTt5=",
             "Gh5&amp;pL2&#33;w&#xe9;8",
         ] {
-            assert_eq!(redact_text(echo, &secrets), "(the text repeats a secret)", "{echo}");
+            assert_eq!(
+                redact_text(error_text, &secrets),
+                "(the text repeats a secret)",
+                "{error_text}"
+            );
         }
 
         let harmless = r"SignatureDoesNotMatch: 100%é \ué &é";
@@ -196,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_credentials_of_a_proxy_are_hidden() {
+    fn proxy_credentials_are_redacted() {
         let request = Request::post("http://rp.example").body(()).unwrap();
         let proxy =
             |name: &str| (name == "HTTP_PROXY").then(|| "http://me:p%40ss@proxy".to_owned());

@@ -67,13 +67,13 @@ struct RateLimiter {
 
 /// Identifies one of the three limits in a [`Limit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReachedLimit {
+pub(super) enum LimitKind {
     PerSecond,
     InFlight,
     Connections,
 }
 
-impl ReachedLimit {
+impl LimitKind {
     pub(super) fn label(self) -> &'static str {
         self.descriptions().0
     }
@@ -98,7 +98,7 @@ impl RateLimiter {
     /// revocations.
     fn take(&mut self, per_second: u32, now: Instant, multiplier: u32) -> (bool, bool) {
         let cost = Duration::from_secs(1) / per_second / multiplier;
-        let fits = |empty_at: &mut Instant, cost: Duration| {
+        let try_add = |empty_at: &mut Instant, cost: Duration| {
             let next = (*empty_at).max(now) + cost;
             let fits = next <= now + BURST_WINDOW * multiplier;
             if fits {
@@ -109,7 +109,7 @@ impl RateLimiter {
 
         // An operation costs 5/4 as much in the soft bucket, which so overflows at 80 % of the
         // rate.
-        (fits(&mut self.hard_empty_at, cost), fits(&mut self.soft_empty_at, cost * 5 / 4))
+        (try_add(&mut self.hard_empty_at, cost), try_add(&mut self.soft_empty_at, cost * 5 / 4))
     }
 }
 
@@ -132,37 +132,37 @@ impl Share {
         &self,
         now: Instant,
         multiplier: u32,
-    ) -> Result<(Option<UsageGuard>, Option<ReachedLimit>), ReachedLimit> {
+    ) -> Result<(Option<UsageGuard>, Option<LimitKind>), LimitKind> {
         let mut in_flight_guard = None;
-        let mut near = None;
+        let mut near_limit = None;
 
         if let Some(max) = self.limit.in_flight {
             let effective_max = max.saturating_mul(multiplier) as usize;
             let guard = self
                 .account
                 .try_acquire_one(Resource::Operations, effective_max)
-                .ok_or(ReachedLimit::InFlight)?;
-            let others = self.account.usage(Resource::Operations).saturating_sub(1);
-            near = (others * 5 >= max as usize * 4).then_some(ReachedLimit::InFlight);
+                .ok_or(LimitKind::InFlight)?;
+            let other_operations = self.account.usage(Resource::Operations).saturating_sub(1);
+            near_limit = (other_operations * 5 >= max as usize * 4).then_some(LimitKind::InFlight);
             in_flight_guard = Some(guard);
         }
 
         if let Some(max) = self.limit.per_second {
             let (fits, is_below_soft_limit) = self.rate_limiter.lock().take(max, now, multiplier);
             if !fits {
-                return Err(ReachedLimit::PerSecond);
+                return Err(LimitKind::PerSecond);
             }
-            near = near.or((!is_below_soft_limit).then_some(ReachedLimit::PerSecond));
+            near_limit = near_limit.or((!is_below_soft_limit).then_some(LimitKind::PerSecond));
         }
 
-        Ok((in_flight_guard, near))
+        Ok((in_flight_guard, near_limit))
     }
 
     /// Returns when to send the next refusal. Refusals are spaced out, up to a maximum delay.
     pub(super) fn schedule_refusal(&self, now: Instant) -> Instant {
-        let refused = &mut self.rate_limiter.lock().last_refusal_at;
-        *refused = next_refusal_time(*refused, REFUSAL_INTERVAL, REFUSAL_DELAY, now);
-        *refused
+        let refusal_at = &mut self.rate_limiter.lock().last_refusal_at;
+        *refusal_at = next_refusal_time(*refusal_at, REFUSAL_INTERVAL, REFUSAL_DELAY, now);
+        *refusal_at
     }
 
     /// Whether the share has recent traffic or open guards, and so must not be evicted.
@@ -171,18 +171,18 @@ impl Share {
     }
 
     /// Formats the limit with its unit.
-    fn describe(&self, reached: ReachedLimit) -> String {
-        let limit = match reached {
-            ReachedLimit::PerSecond => self.limit.per_second,
-            ReachedLimit::InFlight => self.limit.in_flight,
-            ReachedLimit::Connections => self.limit.connections,
+    fn describe(&self, limit_kind: LimitKind) -> String {
+        let limit = match limit_kind {
+            LimitKind::PerSecond => self.limit.per_second,
+            LimitKind::InFlight => self.limit.in_flight,
+            LimitKind::Connections => self.limit.connections,
         };
-        format!("{} {}", limit.unwrap_or(u32::MAX), reached.descriptions().1)
+        format!("{} {}", limit.unwrap_or(u32::MAX), limit_kind.descriptions().1)
     }
 
     /// Warns that the share is near or beyond its limit, at most once per [`LOG_INTERVAL`].
-    pub(super) fn log(&self, reached: ReachedLimit, refused: bool, now: Instant) {
-        let logged_at = &mut self.rate_limiter.lock().logged_at[usize::from(refused)];
+    pub(super) fn log(&self, limit_kind: LimitKind, is_refused: bool, now: Instant) {
+        let logged_at = &mut self.rate_limiter.lock().logged_at[usize::from(is_refused)];
         if logged_at.is_some_and(|last| now < last + LOG_INTERVAL) {
             return;
         }
@@ -190,19 +190,19 @@ impl Share {
 
         let what = self.scope;
         let name = &self.name;
-        let limit = self.describe(reached);
-        if refused {
+        let limit = self.describe(limit_kind);
+        if is_refused {
             warn!(what, name, limit, "beyond its limit: operations are refused")
         } else {
             warn!(what, name, limit, "near its limit: more than four fifths are used")
         }
     }
 
-    pub(super) fn refusal(&self, reached: ReachedLimit) -> Failure {
+    pub(super) fn refusal(&self, limit_kind: LimitKind) -> Failure {
         let what = self.scope;
         let name = &self.name;
-        let limit = self.describe(reached);
-        let advice = reached.descriptions().2;
+        let limit = self.describe(limit_kind);
+        let advice = limit_kind.descriptions().2;
         let message = format!(
             "the {what} {name:?} has reached its limit of {limit} at this node; the request was \
              not executed: {advice}"

@@ -58,7 +58,7 @@ impl LoginCounts {
     }
 
     /// Updates the counts periodically until the future is dropped.
-    pub async fn run(node: Node, newest: Arc<Self>) {
+    pub async fn run(node: Node, login_counts: Arc<Self>) {
         let mut counter = None;
         let mut counted_at = None::<Instant>;
         let mut interval = COUNT_INTERVAL_MIN;
@@ -77,7 +77,7 @@ impl LoginCounts {
                 let (sender, receiver) = oneshot::channel();
                 let thread_node = node.clone();
                 let is_backlogged = counter.as_ref().map(LoginCounter::backlog) > Some(BACKLOG_MAX);
-                let started = background::start("jeton-logins", move || {
+                let start_result = background::start("jeton-logins", move || {
                     if !is_backlogged {
                         background::lower_priority();
                     }
@@ -86,17 +86,17 @@ impl LoginCounts {
                     let _ = sender.send((counter, counts));
                 });
 
-                let done = match started {
+                let step_result = match start_result {
                     Ok(()) => receiver.await.ok(),
                     Err(_) => None,
                 };
                 // If the thread failed, the counter is lost, and the next step starts a full scan.
-                let (returned_counter, counts) = done.unwrap_or((None, Ok(None)));
+                let (returned_counter, counts) = step_result.unwrap_or((None, Ok(None)));
                 counter = returned_counter;
 
                 match counts {
                     Ok(Some(counts)) => {
-                        *newest.0.write() = Some(Arc::new(counts));
+                        *login_counts.0.write() = Some(Arc::new(counts));
                         counted_at = Some(Instant::now());
                         interval = (step_start.elapsed() * COUNT_INTERVAL_FACTOR)
                             .clamp(COUNT_INTERVAL_MIN, COUNT_INTERVAL_MAX);
@@ -129,7 +129,7 @@ fn count_step(
     let budget = Budget::new(Work::STEP);
     while !budget.is_spent() {
         budget.spend(Work::ORDINARY);
-        let (exact_at, deferred_keys) = node.view(|rows, meta| {
+        let (exact_position, deferred_keys) = node.view(|rows, meta| {
             let keys = rows.touched(LoginCounter::write_hint);
             // If some written keys were not recorded, start again with a full scan.
             if !keys.complete {
@@ -148,20 +148,20 @@ fn count_step(
             if keys.bytes() > INLINE_KEYS_BYTES_MAX {
                 return Ok((None, Some(keys)));
             }
-            keys.iter().for_each(|(key, note)| current.record_write(key, note));
+            keys.iter().for_each(|(key, hint)| current.record_write(key, hint));
             let is_exact = current.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
             Ok((is_exact.then_some(meta.position), None))
         })?;
 
         let Some(current) = counter else { continue };
-        if let Some(position) = exact_at {
+        if let Some(position) = exact_position {
             return Ok(Some(current.count(now, position)));
         }
 
         deferred_keys
             .iter()
             .flat_map(|keys| keys.iter())
-            .for_each(|(key, note)| current.record_write(key, note));
+            .for_each(|(key, hint)| current.record_write(key, hint));
     }
     Ok(None)
 }

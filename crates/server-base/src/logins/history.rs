@@ -140,11 +140,11 @@ impl History {
         self.repeat_erasures(node);
 
         let space_shortfall = node.lacking_space();
-        let started = background::thread("jeton-history", move || {
+        let start_result = background::thread("jeton-history", move || {
             background::lower_priority();
             unstarted_thread.run(&disk, &inbox, space_shortfall);
         });
-        if let Err(error) = started {
+        if let Err(error) = start_result {
             warn!(%error, "the history of logins can't be started");
         }
     }
@@ -152,15 +152,15 @@ impl History {
     /// Queues all erasures that the state records, because a crash may have kept this node from
     /// applying them to its history.
     fn repeat_erasures(&self, node: &Node) {
-        let mut last = None;
+        let mut cursor = None;
         loop {
             let page = node.view(|rows, _| {
-                personal_data::list_erasures(rows, last.as_ref(), ERASURE_PAGE_SIZE)
+                personal_data::list_erasures(rows, cursor.as_ref(), ERASURE_PAGE_SIZE)
             });
             let Ok(page) = page else { return self.invalidate() };
             let Some(erasure) = page.last() else { return };
 
-            last = Some(erasure.clone());
+            cursor = Some(erasure.clone());
             self.shared.pending.lock().erasures.extend(page);
         }
     }
@@ -204,9 +204,9 @@ impl History {
     /// # Errors
     /// Fails if erased events may remain in the files.
     pub async fn compact(&self) -> io::Result<()> {
-        let (sender, done) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         match self.jobs.try_send(Job::Compact(sender)) {
-            Ok(()) => done.await.unwrap_or_else(|_| Err(io::Error::other("the node stops"))),
+            Ok(()) => receiver.await.unwrap_or_else(|_| Err(io::Error::other("the node stops"))),
             Err(TrySendError::Full(_)) => Err(io::Error::other("the history of logins is busy")),
             // The history thread is not running, so there is nothing to compact.
             Err(TrySendError::Disconnected(_)) => Ok(()),
@@ -215,10 +215,10 @@ impl History {
 
     /// Writes the pending events, and closes the files.
     pub async fn close(&self) {
-        let (sender, closed) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         if self.jobs.try_send(Job::Close(sender)).is_ok() {
             // If the thread has ended, there is nothing to wait for.
-            let _ = closed.await;
+            let _ = receiver.await;
         }
     }
 }

@@ -8,23 +8,23 @@ use crate::logins::counts::Counts;
 /// only the totals.
 pub(super) fn render(page: &mut Page, counts: Option<&Counts>, include_names: bool) {
     let tenants = || counts.into_iter().flatten();
-    let families = |page: &mut Page, tenant, client, count: u64| {
+    let write_families = |page: &mut Page, tenant, client, count: u64| {
         page.sample(&list::ACTIVE_FAMILIES, &[tenant, client], count);
     };
 
     page.header(&list::ACTIVE_FAMILIES);
     if include_names {
         for (tenant, logins) in tenants() {
-            let mut others = logins.families;
+            let mut unlisted_families = logins.families;
             for (client, count) in &logins.clients {
-                families(page, tenant.as_str(), client.as_str(), *count);
-                others = others.saturating_sub(*count);
+                write_families(page, tenant.as_str(), client.as_str(), *count);
+                unlisted_families = unlisted_families.saturating_sub(*count);
             }
             // Only the largest clients are listed. All other clients share the empty label.
-            families(page, tenant.as_str(), "", others);
+            write_families(page, tenant.as_str(), "", unlisted_families);
         }
     } else if counts.is_some() {
-        families(page, "", "", tenants().map(|(_, logins)| logins.families).sum());
+        write_families(page, "", "", tenants().map(|(_, logins)| logins.families).sum());
     }
 
     page.header(&list::ACTIVE_SESSIONS);

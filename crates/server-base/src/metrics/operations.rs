@@ -136,7 +136,7 @@ mod tests {
     fn responses_are_counted_by_kind_and_outcome() {
         let operations = OperationCounters::default();
         let revoked = v1::Refusal { code: Code::Revoked.into(), ..v1::Refusal::default() };
-        let newer = v1::Refusal { code: 9_999, ..v1::Refusal::default() };
+        let unknown_refusal = v1::Refusal { code: 9_999, ..v1::Refusal::default() };
         let rotate = |outcome| {
             result(Response::Rotate(v1::RotateResponse {
                 position: 1,
@@ -152,7 +152,10 @@ mod tests {
             rotate(Outcome::Rotated(v1::IssuedToken::default())),
             rotate(Outcome::Replayed(v1::ReplayedToken::default())),
             rotate(Outcome::Refusal(revoked.clone())),
-            result(Response::Touch(v1::TouchResponse { position: 1, refusal: Some(newer) })),
+            result(Response::Touch(v1::TouchResponse {
+                position: 1,
+                refusal: Some(unknown_refusal),
+            })),
             result(Response::Failure(failure)),
         ]);
 

@@ -42,9 +42,13 @@ impl Page {
         // Read the total first, and cap each bucket at it. Otherwise durations that are recorded
         // concurrently could make a bucket exceed the `+Inf` bucket.
         let count = durations.count();
-        for (bound, up_to) in durations.cumulative_counts() {
+        for (bound, cumulative_count) in durations.cumulative_counts() {
             let bound = bound.as_secs_f64().to_string();
-            self.line(&name("bucket"), labels().chain([("le", &*bound)]), up_to.min(count));
+            self.line(
+                &name("bucket"),
+                labels().chain([("le", &*bound)]),
+                cumulative_count.min(count),
+            );
         }
         self.line(&name("bucket"), labels().chain([("le", "+Inf")]), count);
         self.line(&name("sum"), labels(), durations.sum().as_secs_f64());

@@ -16,7 +16,7 @@ use super::page::Page;
 pub struct RedisCommands {
     completed: Mutex<BTreeMap<&'static str, u64>>,
     /// Counts unsupported commands, by command name and client library.
-    refused: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
+    unsupported: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
     pub(super) latencies: DurationHistogram,
     /// For each tenant, the number of session values in which no user was found, and the number of
     /// writes that were dropped because the session had already been revoked.
@@ -37,7 +37,7 @@ impl RedisCommands {
 
     /// Counts an unsupported command.
     pub fn count_unsupported(&self, command: &'static str, library: &'static str) {
-        *self.refused.lock().entry((command, library)).or_default() += 1;
+        *self.unsupported.lock().entry((command, library)).or_default() += 1;
     }
 
     /// Adds two counts from a command's result to its tenant's totals: session values in which no
@@ -57,7 +57,7 @@ impl RedisCommands {
         page.histogram(&list::REDIS_TIME, &[], &self.latencies);
 
         page.header(&list::REDIS_REFUSED);
-        for ((command, library), count) in &*self.refused.lock() {
+        for ((command, library), count) in &*self.unsupported.lock() {
             page.sample(&list::REDIS_REFUSED, &[command, library], count);
         }
 

@@ -57,9 +57,9 @@ pub(super) fn render(page: &mut Page, status: &Status) {
 }
 
 /// Writes the number of problems by kind.
-pub(super) fn problems(page: &mut Page, problems: &[Problem]) {
+pub(super) fn render_problems(page: &mut Page, render_problems: &[Problem]) {
     let mut counts = BTreeMap::new();
-    for problem in problems {
+    for problem in render_problems {
         *counts.entry((problem.kind(), problem.severity())).or_insert(0) += 1;
     }
 

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_bounded() {
+    fn names_beyond_the_maximum_share_one_counter() {
         let tally = Tally::default();
         for number in 0..2 * NAMES_MAX {
             tally.add(&format!("name{number}"));

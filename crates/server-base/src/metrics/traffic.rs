@@ -133,8 +133,8 @@ fn percentile(cumulative_counts: &[u64], quantile: f64) -> u32 {
     {
         let upper = (bound.as_micros() as f64, *calls as f64);
         if upper.1 >= rank {
-            let part = (rank - lower.1) / (upper.1 - lower.1);
-            return (lower.0 + (upper.0 - lower.0) * part).round() as u32;
+            let fraction = (rank - lower.1) / (upper.1 - lower.1);
+            return (lower.0 + (upper.0 - lower.0) * fraction).round() as u32;
         }
         lower = upper;
     }
@@ -155,7 +155,9 @@ mod tests {
 
         let samples =
             vec![sample(10_000, 80, 700), sample(10_000, 20, 7_000), sample(20_000, 1, 1)];
-        let [only] = &sum(samples, UnixMs(20_500))[..] else { panic!("only the first interval is old enough") };
+        let [only] = &sum(samples, UnixMs(20_500))[..] else {
+            panic!("only the first interval is old enough")
+        };
         assert_eq!((only.calls, only.p50_micros, only.p99_micros), (100, 813, 9_750));
     }
 }

@@ -57,7 +57,7 @@ pub struct Dispatcher {
     services: Arc<Services>,
     /// The trace exporter, if tracing is enabled.
     spans: Option<Arc<SpanExporter>>,
-    keys: Arc<MacKeys>,
+    mac_keys: Arc<MacKeys>,
     lock_waiters: Arc<LockWaiters>,
     reader: Arc<Reader>,
     responses: ResponseWriter,
@@ -69,15 +69,15 @@ impl Dispatcher {
         lock_waiters: Arc<LockWaiters>,
         spans: Option<Arc<SpanExporter>>,
     ) -> Arc<Self> {
-        let keys = Arc::new(MacKeys::new(services.node.clone()));
+        let mac_keys = Arc::new(MacKeys::new(services.node.clone()));
         let reader = Arc::new(Reader {
-            keys: keys.clone(),
+            mac_keys: mac_keys.clone(),
             lock_waiters: lock_waiters.clone(),
             pacer: Arc::clone(&services.read_pacer),
             over_limit: Arc::clone(&services.metrics.over_limit),
         });
-        let responses = ResponseWriter { keys: Arc::clone(&keys) };
-        Arc::new(Self { services, spans, keys, lock_waiters, reader, responses })
+        let responses = ResponseWriter { mac_keys: Arc::clone(&mac_keys) };
+        Arc::new(Self { services, spans, mac_keys, lock_waiters, reader, responses })
     }
 
     pub fn services(&self) -> &Arc<Services> {
@@ -94,28 +94,30 @@ impl Dispatcher {
         caller.invalidate_identity();
 
         let Services { admission, account, metrics, .. } = &*self.services;
-        let gauge =
-            QueueMetrics { node: Arc::clone(account), latencies: Arc::clone(&metrics.latencies) };
-        ResponseQueue::new(capacity, gauge, unread, admission.requester(&caller))
+        let queue_metrics = QueueMetrics {
+            node_account: Arc::clone(account),
+            latencies: Arc::clone(&metrics.latencies),
+        };
+        ResponseQueue::new(capacity, queue_metrics, unread, admission.requester(&caller))
     }
 
     /// Starts the operations of one message, whose responses will appear in `queue`.
     pub fn dispatch(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
-        received: Instant,
+        received_at: Instant,
         queue: &Arc<ResponseQueue>,
     ) {
         // Operations that seem forbidden are deferred, because this node's identities may be stale.
         let mut deferred = Vec::new();
         if self.services.access.can_identify_locally(queue.requesting_caller()) {
-            self.admit_all(operations, received, queue, |operation, _| deferred.push(operation))
+            self.admit_all(operations, received_at, queue, |operation, _| deferred.push(operation))
         } else {
             deferred = operations
         }
 
         if !deferred.is_empty() {
-            self.dispatch_after_catch_up(deferred, received, queue);
+            self.dispatch_after_catch_up(deferred, received_at, queue);
         }
     }
 
@@ -124,32 +126,33 @@ impl Dispatcher {
     fn dispatch_after_catch_up(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
-        received: Instant,
+        received_at: Instant,
         queue: &Arc<ResponseQueue>,
     ) {
         // Open a placeholder slot, so that the queue doesn't finish during the barrier. It is
         // withdrawn afterwards, so its tag and kind are arbitrary.
-        let deadline = received + CATCH_UP_TIMEOUT;
+        let deadline = received_at + CATCH_UP_TIMEOUT;
         let kind = Kind::Validate;
         let call_queue = Arc::clone(queue);
-        let call = Call { tag: 0, kind, received, deadline, queue: call_queue };
+        let call = Call { tag: 0, kind, received: received_at, deadline, queue: call_queue };
         let slot = queue.open(call.pending(Arc::default(), Permit::internal()));
 
-        let bytes = |operation| pipeline::operation_len(operation) + size_of::<v1::Operation>();
-        let memory_guard = queue.unread.hold(operations.iter().map(bytes).sum());
+        let operation_bytes =
+            |operation| pipeline::operation_len(operation) + size_of::<v1::Operation>();
+        let memory_guard = queue.unread.hold(operations.iter().map(operation_bytes).sum());
 
         let dispatcher = Arc::clone(self);
         let queue = Arc::clone(queue);
         tokio::spawn(async move {
             let access = &dispatcher.services.access;
-            let identified = access.identify(queue.requesting_caller(), deadline).await;
+            let refresh_result = access.refresh_identity(queue.requesting_caller(), deadline).await;
             let on_forbidden = |operation: v1::Operation, failure| {
-                let failure = identified.clone().err().unwrap_or(failure);
+                let failure = refresh_result.clone().err().unwrap_or(failure);
                 let failure =
                     dispatcher.log_refusal(&operation, queue.requesting_caller(), failure);
                 queue.respond(operation.tag, Err(failure));
             };
-            dispatcher.admit_all(operations, received, &queue, on_forbidden);
+            dispatcher.admit_all(operations, received_at, &queue, on_forbidden);
 
             queue.withdraw(slot);
             drop(memory_guard);
@@ -181,7 +184,7 @@ impl Dispatcher {
     fn admit_all(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
-        received: Instant,
+        received_at: Instant,
         queue: &Arc<ResponseQueue>,
         mut on_forbidden: impl FnMut(v1::Operation, Failure),
     ) {
@@ -196,7 +199,7 @@ impl Dispatcher {
                 tenant = tenant_name.into();
             }
 
-            let admitted = match &operation.request {
+            let admission_result = match &operation.request {
                 Some(request) => {
                     let action = Action::operation(request, queue.requesting_caller());
                     self.services.admission.admit(&queue.requester, Some(tenant_name), action)
@@ -205,9 +208,9 @@ impl Dispatcher {
                 None => Ok(Permit::internal()),
             };
 
-            let dispatched = match admitted.map_err(|denial| *denial) {
+            let dispatch_result = match admission_result.map_err(|denial| *denial) {
                 Ok(permit) => {
-                    self.dispatch_one(operation, &tenant, permit, received, queue, &mut reads)
+                    self.dispatch_one(operation, &tenant, permit, received_at, queue, &mut reads)
                 }
                 Err(Denial::Unavailable(failure)) => Err(failure),
                 Err(Denial::Limited(failure, respond_at)) => {
@@ -219,7 +222,7 @@ impl Dispatcher {
                     continue;
                 }
             };
-            if let Err(failure) = dispatched {
+            if let Err(failure) = dispatch_result {
                 self.services.metrics.over_limit.count_failure(&tenant, &failure);
                 queue.respond(tag, Err(failure));
             }
@@ -237,18 +240,18 @@ impl Dispatcher {
         operation: v1::Operation,
         tenant: &Arc<str>,
         permit: Permit,
-        received: Instant,
+        received_at: Instant,
         queue: &Arc<ResponseQueue>,
         reads: &mut Vec<PendingRead>,
     ) -> Result<(), Failure> {
         let v1::Operation { tag, deadline_ms, traceparent, request } = operation;
-        let deadline = received + decode::deadline(deadline_ms)?;
+        let deadline = received_at + decode::deadline(deadline_ms)?;
         let mut request = check::required("request", request)?;
-        let minted = minting::mint(&self.keys, &mut request)?;
+        let minted = minting::mint(&self.mac_keys, &mut request)?;
         let kind = Kind::from_request(&request);
         permit.describe_operation(&request, &traceparent);
 
-        let call = Call { tag, kind, received, deadline, queue: Arc::clone(queue) };
+        let call = Call { tag, kind, received: received_at, deadline, queue: Arc::clone(queue) };
         let pending = PendingOperation { minted, ..call.pending(Arc::clone(tenant), permit) };
 
         // A lagging node relays linearizable reads to the leader. Encode the request for that now,
@@ -312,20 +315,20 @@ impl Dispatcher {
         // The token's tenant or MAC key is unknown, perhaps because this node lags, so verify it
         // again after a read barrier. The token still counts as presented at the time when its
         // message arrived.
-        let this = Arc::clone(self);
+        let dispatcher = Arc::clone(self);
         let tenant = tenant.clone();
         tokio::spawn(async move {
-            let caught_up = catch_up(&this.services.node, call.deadline).await;
-            match caught_up.and_then(|_| this.refusal_after_catch_up(&write, &tenant)) {
-                Ok(None) => this.submit(&permit, write.command, slot, call),
+            let catch_up_result = catch_up(&dispatcher.services.node, call.deadline).await;
+            match catch_up_result.and_then(|_| dispatcher.refusal_after_catch_up(&write, &tenant)) {
+                Ok(None) => dispatcher.submit(&permit, write.command, slot, call),
                 Ok(Some(refusal)) => {
-                    let mut response = this.refuse(call.kind, refusal);
+                    let mut response = dispatcher.refuse(call.kind, refusal);
                     // The token may be a reference token that was just deleted. Before reporting
                     // success, wait until no node's local checks can still accept it.
                     if let Ok(Response::RevokeToken(revoked)) = &response {
-                        let checks = this.services.node.local_checks();
-                        let waited = checks.wait_for_end(Position(revoked.position));
-                        if timeout_at(call.deadline, waited).await.is_err() {
+                        let checks = dispatcher.services.node.local_checks();
+                        let propagation = checks.wait_for_revocation(Position(revoked.position));
+                        if timeout_at(call.deadline, propagation).await.is_err() {
                             response = Err(failures::timed_out());
                         }
                     }
@@ -341,8 +344,8 @@ impl Dispatcher {
     /// thus causes a whole transaction to be refused.
     fn verify_macs(&self, write: &Write, tenant: &TenantId) -> Result<MacCheck, Failure> {
         let mut worst = MacCheck::Genuine;
-        for (token, mac) in write.presented() {
-            match self.keys.verify(tenant, token, mac)? {
+        for (token, mac) in write.presented_tokens() {
+            match self.mac_keys.verify(tenant, token, mac)? {
                 MacCheck::Forged => return Ok(MacCheck::Forged),
                 MacCheck::Unknown => worst = MacCheck::Unknown,
                 MacCheck::Genuine => {}
@@ -356,9 +359,9 @@ impl Dispatcher {
         // An `Acquire` may have to wait for its lock, so its reply passes through the lock waiters.
         let sink: Arc<dyn ReplySink> = match AcquireKey::from_command(&command) {
             None => queue,
-            Some(name) => {
+            Some(key) => {
                 let waiters = Arc::clone(&self.lock_waiters);
-                Arc::new(AcquireReplySink { name, deadline, caller: queue, waiters })
+                Arc::new(AcquireReplySink { key, deadline, caller: queue, waiters })
             }
         };
 
@@ -376,7 +379,7 @@ impl Dispatcher {
             MacCheck::Genuine => None,
             MacCheck::Forged => Some(Refusal::NotFound),
             MacCheck::Unknown if self.may_be_imported(write, tenant)? => None,
-            MacCheck::Unknown => Some(self.keys.unknown_token_refusal(tenant)?),
+            MacCheck::Unknown => Some(self.mac_keys.unknown_token_refusal(tenant)?),
         })
     }
 
@@ -409,18 +412,18 @@ impl Dispatcher {
         ready: ReadyBatch,
         queue: &Arc<ResponseQueue>,
     ) -> Vec<v1::OperationResult> {
-        let applied =
+        let tag_and_position =
             |(pending, reply): &OperationReply| Some((pending.tag, reply.as_ref().ok()?.position));
-        queue.traced.record_positions(ready.replies.iter().filter_map(applied));
+        queue.traced.record_positions(ready.replies.iter().filter_map(tag_and_position));
 
         let mut results = ready.done;
         results.reserve(ready.replies.len() + ready.overdue.len());
         // Look up the leader's address at most once per batch. When a leader is lost, all
         // outstanding operations fail together, and each failure contains that address.
         let mut leader = None;
-        for (pending, replied) in ready.replies {
+        for (pending, reply_result) in ready.replies {
             let tag = pending.tag;
-            let response = match replied {
+            let response = match reply_result {
                 Ok(reply) => self.respond(pending, reply, queue),
                 Err(error) => {
                     let leader =
@@ -439,7 +442,7 @@ impl Dispatcher {
 
         self.services.metrics.operations.count(&results);
         for call in queue.traced.end(&results) {
-            let latency = call.ended.duration_since(call.received);
+            let latency = call.ended_at.duration_since(call.received_at);
             context::log_if_slow_or_failed(call.trace, call.kind, latency, call.failure.as_ref());
             if let Some(spans) = &self.spans {
                 spans.add(call);
@@ -495,9 +498,9 @@ struct Call {
 
 impl Call {
     fn pending(&self, tenant: Arc<str>, permit: Permit) -> PendingOperation {
-        let Self { tag, kind, received, deadline, .. } = *self;
+        let Self { tag, kind, received: received_at, deadline, .. } = *self;
         let followup = Followup::Nothing;
         let minted = None;
-        PendingOperation { tag, kind, tenant, received, deadline, followup, minted, permit }
+        PendingOperation { tag, kind, tenant, received_at, deadline, followup, minted, permit }
     }
 }

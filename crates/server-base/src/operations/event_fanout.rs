@@ -48,7 +48,7 @@ impl EventSink for EventFanout {
     }
 
     fn lease(&self, notice: LeaseNotice) {
-        self.lock_waiters.notice(notice);
+        self.lock_waiters.handle_notice(notice);
     }
 
     fn key_notice(&self, tenant: &TenantId, db: u8, notice: KeyNotice) {

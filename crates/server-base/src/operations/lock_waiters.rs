@@ -28,7 +28,7 @@ use jeton_core::reply::{Done, Flight, LeaseNotice, Reply};
 use jeton_raft::{Node, ProposeError, ReplySink};
 use jeton_wire::Failure;
 use jeton_wire::lock::r#await;
-use jeton_wire::operation::{self, Kind, mark};
+use jeton_wire::operation::{self, Kind, read_mark};
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::query::FlightQuery;
 use parking_lot::{Mutex, MutexGuard};
@@ -70,7 +70,7 @@ impl AcquireKey {
 /// Receives the reply to an `Acquire`, and forwards a final reply to the caller. If the caller was
 /// queued, its slot stays open until the lock is granted or refused.
 pub(crate) struct AcquireReplySink {
-    pub(crate) name: AcquireKey,
+    pub(crate) key: AcquireKey,
     pub(crate) deadline: Instant,
     pub(crate) caller: Arc<ResponseQueue>,
     pub(crate) waiters: Arc<LockWaiters>,
@@ -83,7 +83,7 @@ impl ReplySink for AcquireReplySink {
                 let caller = WaitingCaller::new(&self.caller, Slot(tag), self.deadline);
                 self.waiters.add_lock_waiter(
                     position,
-                    LockWaiter { name: self.name.clone(), requested_at, caller },
+                    LockWaiter { key: self.key.clone(), requested_at, caller },
                 );
             }
             result => self.caller.reply(tag, result),
@@ -122,7 +122,7 @@ impl WaitingCaller {
 
 /// A caller that waits for a lock.
 struct LockWaiter {
-    name: AcquireKey,
+    key: AcquireKey,
     /// The position of the `Acquire` command that the caller sent through this node.
     requested_at: Position,
     caller: WaitingCaller,
@@ -154,9 +154,9 @@ impl Inner {
         self.acquires.is_empty() && self.flights.is_empty() && self.pending_withdrawals.is_empty()
     }
 
-    fn schedule_withdrawal(&mut self, waiting: LockWaiter) {
-        let AcquireKey { tenant, lock, request } = waiting.name;
-        let withdraw = Withdraw { lock, acquire: request, asked: Some(waiting.requested_at) };
+    fn schedule_withdrawal(&mut self, waiter: LockWaiter) {
+        let AcquireKey { tenant, lock, request } = waiter.key;
+        let withdraw = Withdraw { lock, acquire: request, asked: Some(waiter.requested_at) };
         self.pending_withdrawals.push((Instant::now() + WITHDRAW_DELAY, tenant, withdraw));
     }
 }
@@ -184,28 +184,28 @@ impl LockWaiters {
 
     /// Registers a caller that was queued at `queued_at`. Its slot stays open until the lock is
     /// granted or refused.
-    fn add_lock_waiter(&self, queued_at: Position, waiting: LockWaiter) {
-        let Some(mut inner) = self.lock_unless_closed(&waiting.caller) else { return };
+    fn add_lock_waiter(&self, queued_at: Position, waiter: LockWaiter) {
+        let Some(mut inner) = self.lock_unless_closed(&waiter.caller) else { return };
         inner.unchecked.push(queued_at);
-        inner.acquires.entry(queued_at).or_default().push(waiting);
+        inner.acquires.entry(queued_at).or_default().push(waiter);
         drop(inner);
         self.wakeup.notify_one();
     }
 
     /// Registers a caller that waits for a flight's result. Also schedules a check, in case the
     /// result was published just before the registration.
-    pub(crate) fn add_flight_waiter(&self, awaiting: FlightWaiter) {
-        let key = (awaiting.tenant.clone(), awaiting.query.lock.clone());
-        let Some(mut inner) = self.lock_unless_closed(&awaiting.caller) else { return };
+    pub(crate) fn add_flight_waiter(&self, waiter: FlightWaiter) {
+        let key = (waiter.tenant.clone(), waiter.query.lock.clone());
+        let Some(mut inner) = self.lock_unless_closed(&waiter.caller) else { return };
         inner.changed.insert(key.clone());
-        inner.flights.entry(key).or_default().push(awaiting);
+        inner.flights.entry(key).or_default().push(waiter);
         drop(inner);
         self.wakeup.notify_one();
     }
 
     /// Handles a notice from the state machine about a lock.
-    pub(crate) fn notice(&self, notice: LeaseNotice) {
-        match notice {
+    pub(crate) fn handle_notice(&self, handle_notice: LeaseNotice) {
+        match handle_notice {
             LeaseNotice::Settled { place, reply } => self.settle(place, &reply),
             LeaseNotice::Changed { tenant, lock } => {
                 let mut inner = self.inner.lock();
@@ -229,11 +229,11 @@ impl LockWaiters {
     /// Sends the reply to all callers that wait on this queue entry.
     fn settle(&self, queued_at: Position, reply: &Reply) {
         let mut inner = self.inner.lock();
-        for waiting in inner.acquires.remove(&queued_at).unwrap_or_default() {
-            match waiting.caller.queue() {
-                Some(queue) => queue.reply(waiting.caller.slot.0, Ok(reply.clone())),
+        for waiter in inner.acquires.remove(&queued_at).unwrap_or_default() {
+            match waiter.caller.queue() {
+                Some(queue) => queue.reply(waiter.caller.slot.0, Ok(reply.clone())),
                 // The lock was granted to a caller that has disconnected, so schedule its release.
-                None if reply.outcome.is_ok() => inner.schedule_withdrawal(waiting),
+                None if reply.outcome.is_ok() => inner.schedule_withdrawal(waiter),
                 None => {}
             }
         }
@@ -247,8 +247,8 @@ impl LockWaiters {
         let drained = (std::mem::take(&mut inner.acquires), std::mem::take(&mut inner.flights));
         drop(inner);
 
-        let acquires = drained.0.into_values().flatten().map(|waiting| waiting.caller);
-        let flights = drained.1.into_values().flatten().map(|awaiting| awaiting.caller);
+        let acquires = drained.0.into_values().flatten().map(|waiter| waiter.caller);
+        let flights = drained.1.into_values().flatten().map(|waiter| waiter.caller);
         acquires.chain(flights).for_each(|caller| caller.respond(Err(failures::shutting_down())));
     }
 
@@ -257,13 +257,13 @@ impl LockWaiters {
     fn redirect_waiters(&self) {
         let mut inner = self.inner.lock();
         let drained: Vec<LockWaiter> =
-            inner.acquires.drain().flat_map(|(_, waiting)| waiting).collect();
-        for waiting in drained {
-            if let Some(queue) = waiting.caller.queue() {
+            inner.acquires.drain().flat_map(|(_, waiters)| waiters).collect();
+        for waiter in drained {
+            if let Some(queue) = waiter.caller.queue() {
                 let why = "this node has lost contact with the cluster";
-                queue.reply(waiting.caller.slot.0, Err(ProposeError::Unknown { why }));
+                queue.reply(waiter.caller.slot.0, Err(ProposeError::Unknown { why }));
             }
-            inner.schedule_withdrawal(waiting);
+            inner.schedule_withdrawal(waiter);
         }
     }
 
@@ -282,16 +282,16 @@ impl LockWaiters {
             .values_mut()
             .flat_map(|waiters| waiters.extract_if(.., is_lost))
             .collect();
-        inner.acquires.retain(|_, waiting| !waiting.is_empty());
-        for waiting in lost {
-            waiting.caller.respond(Err(failures::timed_out()));
-            inner.schedule_withdrawal(waiting);
+        inner.acquires.retain(|_, waiters| !waiters.is_empty());
+        for waiter in lost {
+            waiter.caller.respond(Err(failures::timed_out()));
+            inner.schedule_withdrawal(waiter);
         }
 
-        for awaiting in inner.flights.values_mut() {
-            awaiting.retain(|awaiting| awaiting.caller.queue().is_some());
+        for waiters in inner.flights.values_mut() {
+            waiters.retain(|waiter| waiter.caller.queue().is_some());
         }
-        inner.flights.retain(|_, awaiting| !awaiting.is_empty());
+        inner.flights.retain(|_, waiters| !waiters.is_empty());
 
         for (_, tenant, withdraw) in
             inner.pending_withdrawals.extract_if(.., |(deadline, ..)| *deadline <= now)
@@ -305,11 +305,11 @@ impl LockWaiters {
     /// Responds to newly registered waiters whose lock has already been granted or refused.
     fn check_acquires(&self, node: &Node, queue_positions: Vec<Position>) {
         for queued_at in queue_positions {
-            let name =
-                self.inner.lock().acquires.get(&queued_at).map(|waiters| waiters[0].name.clone());
-            let Some(name) = name else { continue };
+            let key =
+                self.inner.lock().acquires.get(&queued_at).map(|waiters| waiters[0].key.clone());
+            let Some(key) = key else { continue };
 
-            let AcquireKey { tenant, lock, request } = &name;
+            let AcquireKey { tenant, lock, request } = &key;
             let result = node.view(|view, meta| {
                 read::acquire_result(view, meta, tenant, lock, *request, queued_at)
             });
@@ -326,29 +326,33 @@ impl LockWaiters {
     fn check_flights(&self, node: &Node, keys: impl IntoIterator<Item = (TenantId, LockName)>) {
         let now = Instant::now();
         for key in keys {
-            let awaiting = self.inner.lock().flights.remove(&key).unwrap_or_default();
+            let waiters = self.inner.lock().flights.remove(&key).unwrap_or_default();
             let mut still_waiting = Vec::new();
-            for awaiting in awaiting.into_iter().filter(|waiter| waiter.caller.queue().is_some()) {
-                let lock = &awaiting.query.lock;
-                let after = awaiting.query.after;
+            for flight_waiter in
+                waiters.into_iter().filter(|waiter| waiter.caller.queue().is_some())
+            {
+                let lock = &flight_waiter.query.lock;
+                let after = flight_waiter.query.after;
                 let mut position = Position::default();
                 let result = node.query(|view, meta| {
                     position = meta.position;
-                    read::flight(view, meta, &awaiting.tenant, lock, after)
+                    read::flight(view, meta, &flight_waiter.tenant, lock, after)
                 });
 
-                let read = mark(position, None);
+                let read_mark = read_mark(position, None);
                 match result {
-                    Ok(Ok(Flight::Flying(_))) if awaiting.caller.deadline > now => {
-                        still_waiting.push(awaiting)
+                    Ok(Ok(Flight::Flying(_))) if flight_waiter.caller.deadline > now => {
+                        still_waiting.push(flight_waiter)
                     }
-                    Ok(Ok(flight)) => awaiting
+                    Ok(Ok(flight)) => flight_waiter
                         .caller
-                        .respond(Ok(Response::Await(r#await::encode_response(read, flight)))),
-                    Ok(Err(refusal)) => {
-                        awaiting.caller.respond(operation::refuse(Kind::Await, read, refusal))
-                    }
-                    Err(error) => awaiting.caller.respond(Err(state_unreadable(&error))),
+                        .respond(Ok(Response::Await(r#await::encode_response(read_mark, flight)))),
+                    Ok(Err(refusal)) => flight_waiter.caller.respond(operation::refuse(
+                        Kind::Await,
+                        read_mark,
+                        refusal,
+                    )),
+                    Err(error) => flight_waiter.caller.respond(Err(state_unreadable(&error))),
                 }
             }
 
@@ -359,27 +363,27 @@ impl LockWaiters {
     }
 
     /// Returns when the task must run next even without a notice, or `None` if it is idle.
-    fn next_wakeup(&self, tick: Instant) -> Option<Instant> {
+    fn next_wakeup(&self, next_scan_at: Instant) -> Option<Instant> {
         let inner = self.inner.lock();
         if inner.is_empty() {
             return None;
         }
 
-        let deadline =
-            inner.flights.values().flatten().map(|awaiting| awaiting.caller.deadline).min();
-        Some(deadline.map_or(tick, |deadline| deadline.min(tick)))
+        let deadline = inner.flights.values().flatten().map(|waiter| waiter.caller.deadline).min();
+        Some(deadline.map_or(next_scan_at, |deadline| deadline.min(next_scan_at)))
     }
 
     /// Serves this node's waiting callers until the server ends.
     pub async fn run(self: Arc<Self>, node: Node) {
-        let mut tick = Instant::now();
-        let mut ready_at = Instant::now();
+        let mut next_scan_at = Instant::now();
+        let mut last_ready_at = Instant::now();
         loop {
-            let next = self.next_wakeup(tick);
+            let wakeup_at = self.next_wakeup(next_scan_at);
             tokio::select! {
                 biased;
                 () = self.wakeup.notified() => {}
-                () = tokio::time::sleep_until(next.unwrap_or(tick)), if next.is_some() => {}
+                () = tokio::time::sleep_until(wakeup_at.unwrap_or(next_scan_at)),
+                    if wakeup_at.is_some() => {}
             }
 
             // Collect the queue entries and flights that need a check.
@@ -405,18 +409,18 @@ impl LockWaiters {
             self.check_acquires(&node, unchecked);
             self.check_flights(&node, changed);
 
-            if now < tick {
+            if now < next_scan_at {
                 continue;
             }
 
-            tick = now + SCAN_INTERVAL;
+            next_scan_at = now + SCAN_INTERVAL;
             self.expire_waiters(&node);
 
             // Readiness is not checked while there are no waiters, so restart the timeout after an
             // idle period.
-            if node.status().ready() || next.is_none() {
-                ready_at = now;
-            } else if now.saturating_duration_since(ready_at) >= UNREADY_TIMEOUT {
+            if node.status().ready() || wakeup_at.is_none() {
+                last_ready_at = now;
+            } else if now.saturating_duration_since(last_ready_at) >= UNREADY_TIMEOUT {
                 self.redirect_waiters();
             }
         }

@@ -54,10 +54,10 @@ impl MacKeys {
             (Presented::Native(token), Some(mac)) => (token, mac),
             (Presented::Native(_), None) => return Ok(MacCheck::Forged),
             (Presented::Opaque(digest), _) => {
-                let known = read_state(&self.node, |rows, _| {
+                let is_known = read_state(&self.node, |rows, _| {
                     read::may_contain_digest(rows, tenant, *digest)
                 })?;
-                return Ok(if known { MacCheck::Genuine } else { MacCheck::Unknown });
+                return Ok(if is_known { MacCheck::Genuine } else { MacCheck::Unknown });
             }
         };
 
@@ -110,13 +110,13 @@ impl MacKeys {
             return Ok(Some(result));
         }
 
-        let fresh = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
-        let Some(fresh) = fresh else { return Ok(None) };
-        let result = lookup(&fresh);
+        let stored_keys = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
+        let Some(stored_keys) = stored_keys else { return Ok(None) };
+        let result = lookup(&stored_keys);
 
         // Cache only on a hit, so that a flood of tokens with unknown keys takes no write lock.
         if result.is_some() {
-            self.tenants.write().insert(tenant.clone(), Arc::new(fresh));
+            self.tenants.write().insert(tenant.clone(), Arc::new(stored_keys));
         }
         Ok(result)
     }

@@ -77,9 +77,10 @@ fn mint_first_token(
         return Err(Violation::new("secret_digest", problem).into());
     }
 
-    let name = create.request.as_mut();
-    let name = name.ok_or_else(|| Violation::new("request", "is missing: name the request"))?;
-    let request_id = check::request_id("request.id", &name.id)?;
+    let request_name = create.request.as_mut();
+    let request_name =
+        request_name.ok_or_else(|| Violation::new("request", "is missing: name the request"))?;
+    let request_id = check::request_id("request.id", &request_name.id)?;
     // If this node doesn't know the tenant yet, there is no earlier attempt whose token must be
     // reproduced, so a random pepper will do.
     let pepper = keys.pepper(&tenant)?.map_or_else(random, Ok)?;
@@ -87,7 +88,7 @@ fn mint_first_token(
         seal::derive_family(&pepper, &tenant, request_id);
 
     // Rewrite the request as if the caller had minted the token itself.
-    name.id = Bytes::copy_from_slice(&request.0);
+    request_name.id = Bytes::copy_from_slice(&request.0);
     if create.family_id.is_empty() {
         create.family_id = Bytes::copy_from_slice(&family.0);
     }
@@ -189,7 +190,7 @@ impl MintedToken {
         };
 
         let tenant = &self.tenant;
-        let opened = match presented {
+        let successor = match presented {
             &Token::Native { ref secret, family, generation } => {
                 let context = SealContext { tenant, family, generation, client };
                 let secret = seal::open(secret, context, sealed);
@@ -204,7 +205,7 @@ impl MintedToken {
             }
         };
 
-        opened.map_err(|error| {
+        successor.map_err(|error| {
             let message = format!(
                 "another caller has exchanged the token, and its seal can't be opened here: {error}"
             );
@@ -241,7 +242,9 @@ mod tests {
 
     #[test]
     fn minted_opaque_token_has_a_valid_format() {
-        let (Token::Opaque(text), digest) = opaque_token(&[0xff; 32]) else { panic!("not an opaque token") };
+        let (Token::Opaque(text), digest) = opaque_token(&[0xff; 32]) else {
+            panic!("not an opaque token")
+        };
         assert_eq!((text.len(), opaque_digest(&text)), (43, Some(digest)));
     }
 }

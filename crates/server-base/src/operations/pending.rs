@@ -21,7 +21,7 @@ pub(crate) struct PendingOperation {
     /// The tenant's name as given in the request. It is used only for metrics.
     pub(crate) tenant: Arc<str>,
     /// When the operation arrived.
-    pub(crate) received: Instant,
+    pub(crate) received_at: Instant,
     /// When the caller stops waiting.
     pub(crate) deadline: Instant,
     /// The work needed to turn the node's reply into a response.
@@ -46,7 +46,7 @@ pub(crate) enum Followup {
 
 impl Followup {
     /// Determines the follow-up for a write that arrived at `received`.
-    pub(crate) fn new(command: &Command, tenant: &TenantId, received: Instant) -> Self {
+    pub(crate) fn new(command: &Command, tenant: &TenantId, received_at: Instant) -> Self {
         let mac = |digest| Self::Mac(IssuedSecret { tenant: tenant.clone(), digest });
         match &command.operation {
             Operation::CreateFamily(create) => mac(create.digest),
@@ -61,7 +61,12 @@ impl Followup {
                 let tenant = tenant.clone();
                 let matching = revoke.matching.clone();
                 let command = command.clone();
-                Self::Count(Arc::new(MatchingRevocation { tenant, matching, command, received }))
+                Self::Count(Arc::new(MatchingRevocation {
+                    tenant,
+                    matching,
+                    command,
+                    received: received_at,
+                }))
             }
             _ => Self::Nothing,
         }
@@ -97,17 +102,17 @@ impl TransactionParts {
 pub(crate) struct PendingPart {
     pub(crate) kind: Kind,
     /// The digest of the new token's secret, if the operation issues a token.
-    pub(crate) minted: Option<SecretDigest>,
+    pub(crate) secret_digest: Option<SecretDigest>,
 }
 
 impl PendingPart {
     fn new(part: &Part) -> Self {
-        let minted = match part {
+        let secret_digest = match part {
             Part::CreateFamily(create) => Some(create.digest),
             Part::Rotate(rotate) => Some(rotate.successor),
             _ => None,
         };
-        Self { kind: part::kind(part), minted }
+        Self { kind: part::kind(part), secret_digest }
     }
 }
 

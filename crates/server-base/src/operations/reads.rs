@@ -29,7 +29,7 @@ use rows::{ReadError, RowReader};
 
 /// Serves read operations.
 pub(crate) struct Reader {
-    pub(crate) keys: Arc<MacKeys>,
+    pub(crate) mac_keys: Arc<MacKeys>,
     pub(crate) lock_waiters: Arc<LockWaiters>,
     pub(crate) pacer: Arc<ReadPacer>,
     pub(crate) over_limit: Arc<OverLimitCounters>,
@@ -72,7 +72,7 @@ impl Reader {
     /// Serves all reads of a message.
     pub(crate) async fn serve(&self, mut reads: Vec<PendingRead>, queue: &Arc<ResponseQueue>) {
         // First serve the checks that need no read barrier.
-        if self.keys.node.local_checks().setting(|setting| setting.is_on) {
+        if self.mac_keys.node.local_checks().setting(|setting| setting.is_on) {
             for read in std::mem::take(&mut reads) {
                 if !(read.may_be_check && self.check_locally(&read, queue).await) {
                     reads.push(read);
@@ -81,7 +81,7 @@ impl Reader {
         }
 
         let relayed = reads.extract_if(.., |pending| pending.relayed.is_some());
-        let relayed: Vec<_> = relayed.map(|pending| self.relay(pending, queue)).collect();
+        let relay_futures: Vec<_> = relayed.map(|pending| self.relay(pending, queue)).collect();
 
         // Group the remaining reads by consistency, so that each group needs only one barrier.
         let mut groups = Vec::new();
@@ -98,9 +98,9 @@ impl Reader {
             groups.push((consistency, group));
         }
 
-        let groups =
+        let group_futures =
             groups.iter().map(|(consistency, group)| self.serve_group(*consistency, group, queue));
-        join(join_all(groups), join_all(relayed)).await;
+        join(join_all(group_futures), join_all(relay_futures)).await;
     }
 
     /// Waits for one read barrier, and then serves all reads in `group`.
@@ -112,7 +112,8 @@ impl Reader {
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let Some(deadline) = group.iter().map(|pending| pending.deadline).max() else { return };
-            let point = match wait_for_read_point(&self.keys.node, consistency, deadline).await {
+            let point = match wait_for_read_point(&self.mac_keys.node, consistency, deadline).await
+            {
                 Ok(point) => point,
                 Err(failure) => return fail_all(group, &failure, queue),
             };
@@ -121,12 +122,12 @@ impl Reader {
             // Start reads until the connection has too many unread responses.
             let mut stepwise = Vec::new();
             let mut pages = Vec::new();
-            let mut started = 0;
+            let mut started_count = 0;
             for pending in group {
                 if queue.unread.is_full() {
                     break;
                 }
-                started += 1;
+                started_count += 1;
 
                 let reads = self.paced_reads(pending, queue);
                 let plan = match reads.acquire(pending.deadline).await {
@@ -138,14 +139,16 @@ impl Reader {
                     ReadPlan::Ready(result) => {
                         queue.complete(pending.slot, self.to_response(pending, point, result))
                     }
-                    ReadPlan::Stepwise(result) => stepwise.push(async move {
-                        queue
-                            .complete(pending.slot, self.to_response(pending, point, result.await));
+                    ReadPlan::Stepwise(read_future) => stepwise.push(async move {
+                        queue.complete(
+                            pending.slot,
+                            self.to_response(pending, point, read_future.await),
+                        );
                     }),
-                    ReadPlan::Page(result) => pages.push(async move {
+                    ReadPlan::Page(read_future) => pages.push(async move {
                         let permit = queue.acquire_page(pending.deadline).await;
                         let page = match permit {
-                            Some(_) => self.to_response(pending, point, result.await),
+                            Some(_) => self.to_response(pending, point, read_future.await),
                             None => Err(failures::slow_consumer("pages of listings")),
                         };
                         queue.complete_page(pending.slot, page, permit);
@@ -154,22 +157,22 @@ impl Reader {
                 }
             }
 
-            let rest = &group[started..];
-            let rest = async move {
-                if rest.is_empty() {
+            let postponed_reads = &group[started_count..];
+            let serve_postponed = async move {
+                if postponed_reads.is_empty() {
                     return;
                 }
 
                 // Once memory is free, the postponed reads get a new barrier, as if they had just
                 // arrived.
                 if queue.wait_for_memory(deadline).await {
-                    self.serve_group(consistency, rest, queue).await
+                    self.serve_group(consistency, postponed_reads, queue).await
                 } else {
-                    fail_all(rest, &failures::slow_consumer("answers"), queue)
+                    fail_all(postponed_reads, &failures::slow_consumer("answers"), queue)
                 }
             };
 
-            join3(join_all(stepwise), join_all(pages), rest).await;
+            join3(join_all(stepwise), join_all(pages), serve_postponed).await;
         })
     }
 
@@ -180,7 +183,7 @@ impl Reader {
     ) -> PacedReads<'a> {
         PacedReads {
             pacer: &self.pacer,
-            node: &self.keys.node,
+            node: &self.mac_keys.node,
             tenant: &pending.read.tenant,
             caller_id: queue.requester.caller_id(),
             kind: pending.kind.label(),
@@ -201,16 +204,18 @@ impl Reader {
                 let presented = (token, mac.as_ref());
                 ReadPlan::Ready(queries::validate(
                     &rows,
-                    &self.keys,
+                    &self.mac_keys,
                     presented,
                     client.as_ref(),
                     binding,
                 ))
             }
             Query::Family(family) => ReadPlan::Ready(queries::family(&rows, *family)),
-            Query::FamilyByToken { token, mac } => {
-                ReadPlan::Ready(queries::family_by_token(&rows, &self.keys, (token, mac.as_ref())))
-            }
+            Query::FamilyByToken { token, mac } => ReadPlan::Ready(queries::family_by_token(
+                &rows,
+                &self.mac_keys,
+                (token, mac.as_ref()),
+            )),
             Query::Access(tokens) if tokens.len() > 1 => {
                 ReadPlan::Stepwise(Box::pin(queries::check_many(rows, tokens)))
             }
@@ -255,7 +260,7 @@ impl Reader {
             Ok(response) => Ok(response),
             Err(ReadError::Refused(refusal)) => {
                 self.over_limit.count_refusal(tenant, &refusal);
-                operation::refuse(pending.kind, rows::mark(point), refusal)
+                operation::refuse(pending.kind, rows::to_read_mark(point), refusal)
             }
             Err(ReadError::Failed(failure)) => {
                 self.over_limit.count_failure(tenant, &failure);

@@ -155,8 +155,8 @@ impl Inner {
     fn close_at(&mut self, index: usize) -> Option<PendingOperation> {
         let pending = self.entries[index].pending.take()?;
         self.free.push(index as u32);
-        if let Some(open) = &mut self.outstanding {
-            open.release(1);
+        if let Some(outstanding) = &mut self.outstanding {
+            outstanding.release(1);
         }
         self.weight -= weight(pending.kind);
         Some(pending)
@@ -172,9 +172,9 @@ impl Inner {
         let is_late = |entry: &Entry| {
             entry.pending.as_ref().is_some_and(|pending| pending.deadline + DEADLINE_GRACE < now)
         };
-        let late: Vec<_> =
+        let overdue_indexes: Vec<_> =
             (0..self.entries.len()).filter(|index| is_late(&self.entries[*index])).collect();
-        late.into_iter().filter_map(|index| self.close_at(index)).collect()
+        overdue_indexes.into_iter().filter_map(|index| self.close_at(index)).collect()
     }
 }
 
@@ -194,7 +194,7 @@ pub struct ResponseQueue {
 /// Counts the outstanding operations of the whole server, and how long finished ones took.
 #[derive(Clone, Default)]
 pub(crate) struct QueueMetrics {
-    pub(crate) node: Arc<Account>,
+    pub(crate) node_account: Arc<Account>,
     pub(crate) latencies: Arc<Latencies>,
 }
 
@@ -206,8 +206,8 @@ impl ResponseQueue {
         unread: Arc<UnreadResponses>,
         requester: Requester,
     ) -> Arc<Self> {
-        let QueueMetrics { node, latencies } = metrics;
-        let outstanding = Some(UsageGuard::empty(node, Resource::Operations));
+        let QueueMetrics { node_account, latencies } = metrics;
+        let outstanding = Some(UsageGuard::empty(node_account, Resource::Operations));
         Arc::new(Self {
             inner: Mutex::new(Inner { outstanding, ..Inner::default() }),
             ready: Notify::new(),
@@ -228,8 +228,8 @@ impl ResponseQueue {
     /// Opens a slot for an operation.
     pub(crate) fn open(&self, pending: PendingOperation) -> Slot {
         let mut inner = self.inner.lock();
-        if let Some(open) = &mut inner.outstanding {
-            open.add(1);
+        if let Some(outstanding) = &mut inner.outstanding {
+            outstanding.add(1);
         }
         inner.weight += weight(pending.kind);
 
@@ -274,7 +274,7 @@ impl ResponseQueue {
     ) {
         let mut inner = self.inner.lock();
         let Some(pending) = inner.close_slot(slot) else { return };
-        self.latencies.add(pending.kind, pending.received);
+        self.latencies.add(pending.kind, pending.received_at);
         if inner.abandoned {
             return;
         }
@@ -369,9 +369,9 @@ impl ResponseQueue {
     /// Waits until the queue can accept more operations. Returns `false` if it was abandoned.
     pub async fn wait_for_capacity(&self) -> bool {
         loop {
-            let mut freed = std::pin::pin!(self.capacity_freed.notified());
+            let mut notification = std::pin::pin!(self.capacity_freed.notified());
             // Registers before the check, so that no notification is missed between check and wait.
-            freed.as_mut().enable();
+            notification.as_mut().enable();
 
             {
                 let inner = self.inner.lock();
@@ -384,14 +384,14 @@ impl ResponseQueue {
             }
 
             // Poll, because memory freed by the connection's other streams sends no notification.
-            let _ = timeout(CAPACITY_POLL_INTERVAL, freed).await;
+            let _ = timeout(CAPACITY_POLL_INTERVAL, notification).await;
         }
     }
 
     /// Waits for the next batch of results. Returns `None` once the queue is closed and drained.
     pub async fn next(&self) -> Option<ReadyBatch> {
         loop {
-            let next_scan_at = {
+            let wakeup_at = {
                 let mut inner = self.inner.lock();
                 let now = Instant::now();
                 inner.release_due(now);
@@ -407,20 +407,21 @@ impl ResponseQueue {
                     return Some(ready);
                 }
 
-                let delayed = inner.delayed.front().map(|(due, _)| *due);
-                let is_drained = inner.entries.len() == inner.free.len() && delayed.is_none();
+                let next_refusal_at = inner.delayed.front().map(|(due, _)| *due);
+                let is_drained =
+                    inner.entries.len() == inner.free.len() && next_refusal_at.is_none();
                 if inner.closed && is_drained {
                     return None;
                 }
 
                 let next_scan_at = inner.next_scan_at.unwrap_or(now + OVERDUE_SCAN_INTERVAL);
-                delayed.map_or(next_scan_at, |delayed| delayed.min(next_scan_at))
+                next_refusal_at.map_or(next_scan_at, |refusal_at| refusal_at.min(next_scan_at))
             };
 
             tokio::select! {
                 biased;
                 () = self.ready.notified() => {}
-                () = tokio::time::sleep_until(next_scan_at) => {}
+                () = tokio::time::sleep_until(wakeup_at) => {}
             }
         }
     }
@@ -436,7 +437,7 @@ impl ReplySink for ResponseQueue {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         let mut inner = self.inner.lock();
         let Some(pending) = inner.close_slot(Slot(tag)) else { return };
-        self.latencies.add(pending.kind, pending.received);
+        self.latencies.add(pending.kind, pending.received_at);
         pending.permit.record_reply(&result);
         if inner.abandoned {
             return;
@@ -466,13 +467,13 @@ mod tests {
     use crate::operations::pending::Followup;
 
     fn pending(tag: u64) -> PendingOperation {
-        let received = Instant::now();
-        let deadline = received + Duration::from_secs(60);
+        let received_at = Instant::now();
+        let deadline = received_at + Duration::from_secs(60);
         PendingOperation {
             tenant: "".into(),
             tag,
             kind: Kind::Touch,
-            received,
+            received_at,
             deadline,
             followup: Followup::Nothing,
             minted: None,
@@ -612,7 +613,10 @@ mod tests {
         );
 
         drop(queue.next().await);
-        assert!(timeout(short_timeout, queue.wait_for_capacity()).await.is_ok(), "sending the responses frees capacity");
+        assert!(
+            timeout(short_timeout, queue.wait_for_capacity()).await.is_ok(),
+            "sending the responses frees capacity"
+        );
 
         // Operations that may return stored values fill the queue by their weight, before any reply
         // arrives.
@@ -632,7 +636,7 @@ mod tests {
             Requester::default(),
         );
         queue.open(pending(1));
-        assert_eq!(metrics.node.usage(Resource::Operations), 1);
+        assert_eq!(metrics.node_account.usage(Resource::Operations), 1);
 
         let waiter = tokio::spawn({
             let queue = queue.clone();
@@ -644,7 +648,7 @@ mod tests {
 
         drop(queue);
         assert_eq!(
-            metrics.node.usage(Resource::Operations),
+            metrics.node_account.usage(Resource::Operations),
             0,
             "a dropped queue's operations no longer count as outstanding"
         );

@@ -19,7 +19,7 @@ use crate::operations::pending::{Followup, IssuedSecret, PendingOperation, Trans
 /// Converts the node's replies into responses, with the MACs of new tokens.
 #[derive(Clone)]
 pub(crate) struct ResponseWriter {
-    pub(crate) keys: Arc<MacKeys>,
+    pub(crate) mac_keys: Arc<MacKeys>,
 }
 
 /// A response, or the unchanged reply if this node doesn't know the key for its MAC.
@@ -43,7 +43,7 @@ impl ResponseWriter {
     ) -> Result<WriteResult, Failure> {
         let mac = match &pending.followup {
             Followup::Macs(parts) => return self.write_transaction(parts, reply),
-            Followup::Mac(minted) => match self.mac_for(minted, &reply)? {
+            Followup::Mac(secret) => match self.mac_for(secret, &reply)? {
                 Some(mac) => mac,
                 None => return Ok(WriteResult::KeyUnknown(reply)),
             },
@@ -66,7 +66,7 @@ impl ResponseWriter {
         reply: Reply,
     ) -> Result<Response, Failure> {
         let consistency = Consistency::AtLeast(reply.position);
-        if self.keys.node.read_point(consistency, pending.deadline).await.is_err() {
+        if self.mac_keys.node.read_point(consistency, pending.deadline).await.is_err() {
             return Err(failures::timed_out());
         }
 
@@ -115,27 +115,27 @@ impl ResponseWriter {
 
         let mut macs = Vec::with_capacity(replies.len());
         for (part, part_reply) in parts.branch(done.unmet.is_none()).iter().zip(replies) {
-            let Some(digest) = part.minted else {
+            let Some(digest) = part.secret_digest else {
                 macs.push(None);
                 continue;
             };
-            let minted = IssuedSecret { tenant: parts.tenant.clone(), digest };
-            let Some(mac) = self.mac_for(&minted, part_reply)? else { return Ok(None) };
+            let secret = IssuedSecret { tenant: parts.tenant.clone(), digest };
+            let Some(mac) = self.mac_for(&secret, part_reply)? else { return Ok(None) };
             macs.push(mac);
         }
         Ok(Some(macs))
     }
 
-    fn mac_for(&self, minted: &IssuedSecret, reply: &Reply) -> Result<IssuedMac, Failure> {
+    fn mac_for(&self, secret: &IssuedSecret, reply: &Reply) -> Result<IssuedMac, Failure> {
         let (digest, token) = match &reply.outcome {
-            Ok(Done::FamilyCreated(created)) => (minted.digest, &created.first),
-            Ok(Done::Rotated(rotated)) => (minted.digest, rotated),
+            Ok(Done::FamilyCreated(created)) => (secret.digest, &created.first),
+            Ok(Done::Rotated(rotated)) => (secret.digest, rotated),
             Ok(Done::Replayed(replayed)) => (replayed.successor, &replayed.rotated),
             _ => return Ok(Some(None)),
         };
 
         let Some(kid) = token.kid else { return Ok(Some(None)) };
-        let mac = self.keys.mac(&minted.tenant, digest, kid, token);
+        let mac = self.mac_keys.mac(&secret.tenant, digest, kid, token);
         Ok(mac.map_err(|failure| failures::result_unavailable(&failure))?.map(Some))
     }
 }
@@ -143,8 +143,8 @@ impl ResponseWriter {
 /// Logs the security events of a reply, including those of a transaction's operations.
 pub(crate) fn log_security_events(pending: &PendingOperation, reply: &Reply) {
     match (&pending.followup, &reply.outcome) {
-        (Followup::Mac(minted), _) => {
-            security_events::log_replay_from_elsewhere(&minted.tenant, reply)
+        (Followup::Mac(secret), _) => {
+            security_events::log_replay_from_elsewhere(&secret.tenant, reply)
         }
         (Followup::Macs(parts), Ok(Done::Transacted(done))) => {
             if let TransactionRun::Through(replies) = &done.ran {

@@ -25,16 +25,16 @@ pub async fn call(
     kind: Kind,
     request: Request<Bytes>,
 ) -> Result<Response<Bytes>, Status> {
-    let received = Instant::now();
-    let deadline = deadline::from_metadata(request.metadata(), received)?;
-    let remaining_ms = millis(deadline.saturating_duration_since(received)).max(1);
+    let received_at = Instant::now();
+    let deadline = deadline::from_metadata(request.metadata(), received_at)?;
+    let remaining_ms = millis(deadline.saturating_duration_since(received_at)).max(1);
 
     let queue = dispatcher.queue(1, request.extensions());
     let request =
         operation::request_from_bytes(kind, request.into_inner()).inspect_err(|failure| {
             dispatcher.services().metrics.over_limit.count_failure("", failure)
         })?;
-    Ok(Response::new(execute(&dispatcher, kind, request, remaining_ms, received, &queue).await?))
+    Ok(Response::new(execute(&dispatcher, kind, request, remaining_ms, received_at, &queue).await?))
 }
 
 /// Executes an API operation on behalf of a caller that uses another protocol, such as OAuth.
@@ -51,10 +51,10 @@ pub async fn execute_for_caller<M: UnaryRequest>(
     request.set_timeout(deadline.saturating_duration_since(Instant::now()));
     request.extensions_mut().insert(Arc::clone(caller));
 
-    let response = async {
+    let response_future = async {
         Ok(decode_message(call(Arc::clone(dispatcher), kind, request).await?.into_inner())?)
     };
-    response.await.map_err(|status: Status| Failure::from(&status))
+    response_future.await.map_err(|status: Status| Failure::from(&status))
 }
 
 /// Executes one operation, and returns the encoded response.
@@ -63,12 +63,12 @@ pub async fn execute(
     kind: Kind,
     request: Operation,
     deadline_ms: u64,
-    received: Instant,
+    received_at: Instant,
     queue: &Arc<ResponseQueue>,
 ) -> Result<Bytes, Failure> {
     let request = Some(request);
     let operation = v1::Operation { deadline_ms, request, ..v1::Operation::default() };
-    let mut results = execute_all(dispatcher, vec![operation], received, queue).await?;
+    let mut results = execute_all(dispatcher, vec![operation], received_at, queue).await?;
 
     match results.pop().and_then(|result| result.response) {
         Some(OperationResponse::Failure(failure)) => Err(failure.into()),
@@ -85,12 +85,12 @@ pub async fn execute(
 pub async fn execute_all(
     dispatcher: &Arc<Dispatcher>,
     operations: Vec<v1::Operation>,
-    received: Instant,
+    received_at: Instant,
     queue: &Arc<ResponseQueue>,
 ) -> Result<Vec<v1::OperationResult>, Failure> {
     let count = operations.len();
-    queue.traced.begin(&operations, received, queue.requesting_caller().trace);
-    dispatcher.dispatch(operations, received, queue);
+    queue.traced.begin(&operations, received_at, queue.requesting_caller().trace);
+    dispatcher.dispatch(operations, received_at, queue);
 
     let mut results = Vec::with_capacity(count);
     while results.len() < count {

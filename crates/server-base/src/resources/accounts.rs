@@ -72,10 +72,10 @@ impl Account {
         resource: Resource,
         max: usize,
     ) -> Option<UsageGuard> {
-        let before = self.add(resource, 1);
+        let previous_usage = self.add(resource, 1);
         let guard = UsageGuard { account: Arc::clone(self), resource, amount: 1 };
         // Beyond the limit, dropping the guard undoes the increment.
-        (before < max).then_some(guard)
+        (previous_usage < max).then_some(guard)
     }
 
     fn add(&self, resource: Resource, amount: usize) -> usize {

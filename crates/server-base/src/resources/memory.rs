@@ -81,7 +81,8 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let set = |file: &str, limit: &str| {
             let file = root.path().join(file);
-            std::fs::create_dir_all(file.parent().expect("a folder")).expect("the folder is created");
+            std::fs::create_dir_all(file.parent().expect("a folder"))
+                .expect("the folder is created");
             std::fs::write(file, limit).expect("written");
         };
 

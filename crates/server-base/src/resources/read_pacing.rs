@@ -81,7 +81,7 @@ pub(crate) type ReadPermit = Option<OwnedMutexGuard<()>>;
 
 impl ReadPacer {
     /// Adds an expensive step to the tenant's debt, and marks its reader for throttling.
-    fn add(&self, tenant: &TenantId, reader: (u64, &'static str), step: &CostlyRead) {
+    fn charge(&self, tenant: &TenantId, reader: (u64, &'static str), step: &CostlyRead) {
         let Readers { recent, costly: tenants } = &mut *self.0.lock();
         let now = Instant::now();
         tenants.retain(|id, state| id == tenant || state.is_busy(now));
@@ -154,7 +154,7 @@ impl PacedReads<'_> {
             let duration = start.elapsed();
             let has_other_writers = self.node.has_other_tenant(self.tenant);
             let step = CostlyRead { work: budget.spent(), duration, has_other_writers };
-            self.pacer.add(self.tenant, (self.caller_id, self.kind), &step);
+            self.pacer.charge(self.tenant, (self.caller_id, self.kind), &step);
         }
         result
     }
@@ -165,19 +165,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn tenant_is_charged_only_for_time_until_another_tenant_reads() {
+    async fn sole_tenant_is_not_throttled_for_fast_reads_until_another_tenant_reads() {
         let pacer = ReadPacer::default();
         let start = Instant::now();
         let [noisy, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
         let step =
             CostlyRead { work: Work::COMMAND, duration: Duration::ZERO, has_other_writers: false };
 
-        pacer.add(&noisy, (1, "list"), &step);
+        pacer.charge(&noisy, (1, "list"), &step);
         assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_some());
 
         // Once another tenant has read, the same step is charged for its work, and causes a wait.
         assert!(pacer.acquire(&quiet, (2, "get"), start).await.is_some());
-        pacer.add(&noisy, (1, "list"), &step);
+        pacer.charge(&noisy, (1, "list"), &step);
         assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_none());
     }
 
@@ -190,7 +190,7 @@ mod tests {
         let late = start + Duration::from_secs(5);
         let step =
             CostlyRead { work: Work::COMMAND, duration: Duration::ZERO, has_other_writers: true };
-        pacer.add(&noisy, (1, "list"), &step);
+        pacer.charge(&noisy, (1, "list"), &step);
 
         // A different tenant, caller or kind of read doesn't wait.
         for (tenant, reader) in [(&quiet, (1, "list")), (&noisy, (2, "list")), (&noisy, (1, "get"))]
@@ -203,6 +203,9 @@ mod tests {
 
         let permit = pacer.acquire(&noisy, (1, "list"), late).await;
         assert!(permit.is_some() && Instant::now() >= start + Duration::from_millis(100));
-        assert!(pacer.acquire(&noisy, (1, "list"), late).await.is_none(), "throttled reads run one at a time");
+        assert!(
+            pacer.acquire(&noisy, (1, "list"), late).await.is_none(),
+            "throttled reads run one at a time"
+        );
     }
 }

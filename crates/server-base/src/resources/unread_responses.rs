@@ -214,15 +214,16 @@ impl UnreadResponses {
     ) -> Body {
         // Poll the first frame now, to count its bytes at once. Most bodies are already complete,
         // but reveal their size only when polled.
-        let mut first = None;
+        let mut first_frame = None;
         let mut cx = Context::from_waker(Waker::noop());
         if let Poll::Ready(frame) = Pin::new(&mut body).poll_frame(&mut cx) {
-            first = Some(frame);
+            first_frame = Some(frame);
         }
 
-        let guard = first.as_ref().map(|first| self.track_response(frame_len(first.as_ref())));
+        let guard =
+            first_frame.as_ref().map(|first| self.track_response(frame_len(first.as_ref())));
         let unread = Arc::clone(self);
-        Body::new(CountedBody { body, first, rest: Bytes::new(), unread, guard, _page: page })
+        Body::new(CountedBody { body, first_frame, rest: Bytes::new(), unread, guard, _page: page })
     }
 
     /// Returns whether the caller is idle, reading or stalled.
@@ -251,7 +252,7 @@ async fn acquire_permit(pages: &Arc<Semaphore>, deadline: Instant) -> Option<Own
 struct CountedBody {
     body: Body,
     /// The first frame, if it was polled before the caller asked for it.
-    first: Option<Option<FrameResult>>,
+    first_frame: Option<Option<FrameResult>>,
     /// The rest of the frame that is being sent.
     rest: Bytes,
     unread: Arc<UnreadResponses>,
@@ -262,7 +263,7 @@ struct CountedBody {
 
 impl CountedBody {
     fn next_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<FrameResult>> {
-        if let Some(first) = self.first.take() {
+        if let Some(first) = self.first_frame.take() {
             return Poll::Ready(first);
         }
         self.guard = None;
@@ -296,21 +297,24 @@ impl http_body::Body for CountedBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        match &self.first {
+        match &self.first_frame {
             Some(first) => first.is_none(),
             None => self.rest.is_empty() && self.body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
-        let first = self.first.as_ref().map_or(0, |first| frame_len(first.as_ref()));
+        let first_frame_len = self
+            .first_frame
+            .as_ref()
+            .map_or(0, |first_frame_len| frame_len(first_frame_len.as_ref()));
         let hint = self.body.size_hint();
-        let rest = (self.rest.len() + first) as u64;
+        let buffered_len = (self.rest.len() + first_frame_len) as u64;
 
         let mut total = SizeHint::new();
-        total.set_lower(hint.lower() + rest);
+        total.set_lower(hint.lower() + buffered_len);
         if let Some(upper) = hint.upper() {
-            total.set_upper(upper + rest);
+            total.set_upper(upper + buffered_len);
         }
         total
     }

@@ -137,17 +137,17 @@ impl Feed {
         &self,
         node: &Node,
         after: Position,
-        at: UnixMs,
+        cursor_time: UnixMs,
         min_position: Position,
     ) -> Result<FeedStep, TablesError> {
         let mut tail = self.tail.lock();
-        let wake = *self.wakes.borrow();
-        if tail.last_wake < wake || tail.read_to < min_position {
+        let wake_count = *self.wakes.borrow();
+        if tail.last_wake < wake_count || tail.read_to < min_position {
             self.refresh(node, &mut tail)?;
-            tail.last_wake = wake;
+            tail.last_wake = wake_count;
         }
 
-        if tail.clock.was_set_back_after(after, at) {
+        if tail.clock.was_set_back_after(after, cursor_time) {
             return Ok(FeedStep::Compacted);
         }
 
@@ -162,7 +162,7 @@ impl Feed {
         }
 
         drop(tail);
-        self.read_behind_tail(node, after, at)
+        self.read_behind_tail(node, after, cursor_time)
     }
 
     /// Reads the next entries after the position `after` from the state. Also returns this node's
@@ -180,13 +180,13 @@ impl Feed {
         &self,
         node: &Node,
         after: Position,
-        at: UnixMs,
+        cursor_time: UnixMs,
     ) -> Result<FeedStep, TablesError> {
         let (entries, position, clock) = self.read_rows(node, after)?;
 
         // Check for compaction only after the read, because entries could be removed between an
         // earlier check and the read.
-        if !clock.reaches_back_to(after, at) {
+        if !clock.reaches_back_to(after, cursor_time) {
             return Ok(FeedStep::Compacted);
         }
 

@@ -58,7 +58,7 @@ impl Collector {
             (!value.is_empty()).then(|| (name.to_owned(), value))
         };
         // A variable for traces takes precedence over the general one.
-        let option = |name: &str| {
+        let otlp_option = |name: &str| {
             variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
                 .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
         };
@@ -69,13 +69,13 @@ impl Collector {
             return Ok(None);
         }
 
-        let uri = match (parse(url), option("ENDPOINT")) {
+        let uri = match (parse(url), otlp_option("ENDPOINT")) {
             (Some(uri), _) => uri,
-            (None, Some(endpoint)) => parse_endpoint(endpoint, option("PROTOCOL"))?,
+            (None, Some(endpoint)) => parse_endpoint(endpoint, otlp_option("PROTOCOL"))?,
             (None, None) => return Ok(None),
         };
 
-        let certificate = option("CERTIFICATE");
+        let certificate = otlp_option("CERTIFICATE");
         if let Some((name, _)) =
             certificate.as_ref().filter(|variable| !Path::new(&variable.1).is_file())
         {
@@ -88,9 +88,9 @@ impl Collector {
 
         Ok(Some(Self {
             uri,
-            headers: parse_headers(option("HEADERS"))?,
+            headers: parse_headers(otlp_option("HEADERS"))?,
             authorities: certificate.map_or(authorities.into(), |(_, file)| file.into()),
-            timeout: parse_duration(option("TIMEOUT"), 10_000)?,
+            timeout: parse_duration(otlp_option("TIMEOUT"), 10_000)?,
             export_interval: parse_duration(variable("OTEL_BSP_SCHEDULE_DELAY"), 1_000)?,
             resource,
         }))
@@ -170,10 +170,12 @@ mod tests {
                 variables.split(' ').filter_map(|value| value.split_once('=')).collect();
             let variable = |name: &str| environment.get(name).map(ToString::to_string);
 
-            let found = Collector::from_settings(setting, Path::new(""), &variable)
-                .map(|found| found.map_or("off".to_owned(), |collector| collector.uri.to_string()));
-            let (Ok(found) | Err(found)) = found;
-            assert_eq!(found.split(' ').next(), Some(expected), "{variables}");
+            let result =
+                Collector::from_settings(setting, Path::new(""), &variable).map(|configured| {
+                    configured.map_or("off".to_owned(), |collector| collector.uri.to_string())
+                });
+            let (Ok(actual) | Err(actual)) = result;
+            assert_eq!(actual.split(' ').next(), Some(expected), "{variables}");
         }
     }
 }

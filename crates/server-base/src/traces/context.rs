@@ -99,16 +99,18 @@ pub(crate) fn log_if_slow_or_failed(
 /// Returns whether the rate limit allows another log line.
 fn may_log() -> bool {
     // The start of the current one-second window, and the number of lines in that window.
-    static LINES: Mutex<(Option<Instant>, u32)> = Mutex::new((None, 0));
-    let mut lines = LINES.lock();
+    static RATE_WINDOW: Mutex<(Option<Instant>, u32)> = Mutex::new((None, 0));
+    let mut window = RATE_WINDOW.lock();
     let now = Instant::now();
-    if lines.0.is_none_or(|window_start| now.duration_since(window_start) >= Duration::from_secs(1))
+    if window
+        .0
+        .is_none_or(|window_start| now.duration_since(window_start) >= Duration::from_secs(1))
     {
-        *lines = (Some(now), 0);
+        *window = (Some(now), 0);
     }
 
-    lines.1 += 1;
-    lines.1 <= LOG_LINES_PER_SECOND_MAX
+    window.1 += 1;
+    window.1 <= LOG_LINES_PER_SECOND_MAX
 }
 
 #[cfg(test)]

@@ -39,8 +39,8 @@ const BATCH_CALLS_MAX: usize = 2_000;
 pub(crate) struct TracedCall {
     pub(crate) trace: Trace,
     pub(crate) kind: Kind,
-    pub(crate) received: Instant,
-    pub(crate) ended: Instant,
+    pub(crate) received_at: Instant,
+    pub(crate) ended_at: Instant,
     /// The position of the call's command, if it has one.
     pub(crate) position: Option<Position>,
     pub(crate) failure: Option<Failure>,
@@ -52,7 +52,7 @@ pub struct SpanExporter {
     transport: Transport,
     clock: Arc<dyn Clock>,
     /// Completed calls that wait for the next export.
-    ended: Mutex<Vec<TracedCall>>,
+    pending_calls: Mutex<Vec<TracedCall>>,
     lost: Arc<AtomicU64>,
 }
 
@@ -60,7 +60,7 @@ impl SpanExporter {
     /// Creates an exporter that counts dropped spans in `lost`.
     pub fn new(collector: Collector, clock: Arc<dyn Clock>, lost: Arc<AtomicU64>) -> Arc<Self> {
         let transport = Transport::new(&collector.authorities);
-        Arc::new(Self { collector, transport, clock, ended: Mutex::default(), lost })
+        Arc::new(Self { collector, transport, clock, pending_calls: Mutex::default(), lost })
     }
 
     /// Queues a completed call for export if its trace is sampled. Drops it if the batch is full.
@@ -69,9 +69,9 @@ impl SpanExporter {
             return;
         }
 
-        let mut ended = self.ended.lock();
-        if ended.len() < BATCH_CALLS_MAX {
-            ended.push(call);
+        let mut pending_calls = self.pending_calls.lock();
+        if pending_calls.len() < BATCH_CALLS_MAX {
+            pending_calls.push(call);
         } else {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -83,12 +83,12 @@ impl SpanExporter {
         let mut is_failing = false;
         loop {
             sleep(self.collector.export_interval).await;
-            let calls = std::mem::take(&mut *self.ended.lock());
+            let calls = std::mem::take(&mut *self.pending_calls.lock());
             if calls.is_empty() {
                 continue;
             }
 
-            let spans = self.spans(&node, &calls);
+            let spans = self.build_spans(&node, &calls);
             let count = spans.len() as u64;
             let (lost, why) =
                 match self.send(self.export_request(&node, &spans).to_string().into()).await {
@@ -138,15 +138,17 @@ impl SpanExporter {
     }
 
     /// Builds a server span for each call, with child spans for the log write and for applying it.
-    fn spans(&self, node: &Node, calls: &[TracedCall]) -> Vec<Value> {
+    fn build_spans(&self, node: &Node, calls: &[TracedCall]) -> Vec<Value> {
         let now = Instant::now();
-        let wall = u128::from(self.clock.wall().0) * 1_000_000;
+        let now_unix_ns = u128::from(self.clock.wall().0) * 1_000_000;
         // Converts a monotonic instant to Unix nanoseconds.
-        let at = |at: Instant| (wall - now.duration_since(at).as_nanos().min(wall)).to_string();
+        let at = |at: Instant| {
+            (now_unix_ns - now.duration_since(at).as_nanos().min(now_unix_ns)).to_string()
+        };
 
         let mut spans = Vec::new();
         for call in calls {
-            let id = span_id();
+            let id = random_span_id();
             let span = |id: &str, parent: &str, name: &str, kind: u8, times: (Instant, Instant)| {
                 json!({
                     "traceId": call.trace.to_string(),
@@ -162,7 +164,7 @@ impl SpanExporter {
             let path = call.kind.path().trim_start_matches('/');
             let parent = hex::encode(&call.trace.parent);
             // Span kind 2 is `SERVER`, and 1 is `INTERNAL`.
-            let mut server_span = span(&id, &parent, path, 2, (call.received, call.ended));
+            let mut server_span = span(&id, &parent, path, 2, (call.received_at, call.ended_at));
             if let Some(failure) = &call.failure {
                 // Status code 2 is `ERROR`.
                 server_span["status"] = json!({ "code": 2, "message": failure.reason });
@@ -177,7 +179,7 @@ impl SpanExporter {
 
             let steps = call.position.and_then(|position| node.times(position)).unwrap_or_default();
             for (name, times) in [("write the log", steps.written), ("apply", steps.applied)] {
-                spans.extend(times.map(|times| span(&span_id(), &id, name, 1, times)));
+                spans.extend(times.map(|times| span(&random_span_id(), &id, name, 1, times)));
             }
         }
         spans
@@ -219,6 +221,6 @@ fn rejected_spans(response: &str) -> u64 {
 }
 
 /// Returns a random span id, or zeros if the system has no randomness. Collectors refuse a zero id.
-fn span_id() -> String {
+fn random_span_id() -> String {
     hex::encode(&getrandom::u64().unwrap_or(0).to_ne_bytes())
 }

@@ -19,7 +19,7 @@ pub struct TracedCalls(Mutex<HashMap<u64, TracedCall>>);
 impl TracedCalls {
     /// Starts tracking the traced operations of a message. `trace` applies to operations without
     /// their own `traceparent`.
-    pub fn begin(&self, operations: &[v1::Operation], received: Instant, trace: Option<Trace>) {
+    pub fn begin(&self, operations: &[v1::Operation], received_at: Instant, trace: Option<Trace>) {
         if trace.is_none() && operations.iter().all(|operation| operation.traceparent.is_empty()) {
             return;
         }
@@ -31,10 +31,10 @@ impl TracedCalls {
 
             let kind = Kind::from_request(request);
             // The next three values are placeholders until the call completes.
-            let ended = received;
+            let ended_at = received_at;
             let position = None;
             let failure = None;
-            let call = TracedCall { trace, kind, received, ended, position, failure };
+            let call = TracedCall { trace, kind, received_at, ended_at, position, failure };
             calls.insert(operation.tag, call);
         }
     }
@@ -61,14 +61,14 @@ impl TracedCalls {
             return Vec::new();
         }
 
-        let ended = Instant::now();
+        let ended_at = Instant::now();
         let completed = results.iter().filter_map(|result| {
             let call = calls.remove(&result.tag)?;
             let failure = match &result.response {
                 Some(Response::Failure(failure)) => Some(failure.clone().into()),
                 _ => None,
             };
-            Some(TracedCall { ended, failure, ..call })
+            Some(TracedCall { ended_at, failure, ..call })
         });
         completed.collect()
     }

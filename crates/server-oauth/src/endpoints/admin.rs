@@ -24,22 +24,23 @@ async fn set_oauth_client(
     let RequestedClient { tenant, id, client, secrets, version } =
         wire::from_pb(call.request.client.as_ref())?;
 
-    let before = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
-    let current_version = before.as_ref().map_or(0, |stored| stored.version);
+    let existing = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
+    let current_version = existing.as_ref().map_or(0, |stored| stored.version);
     if current_version != version {
         return Err(refusal::failure(Refusal::VersionMismatch { version: current_version }));
     }
 
-    let before = before.map(|stored| stored.client.secrets).unwrap_or_default();
-    let secrets = merge_api_keys(&call.services.node, "client.secrets", &before, &secrets)?;
+    let existing_secrets = existing.map(|stored| stored.client.secrets).unwrap_or_default();
+    let secrets =
+        merge_api_keys(&call.services.node, "client.secrets", &existing_secrets, &secrets)?;
     let client = OauthClient { secrets, ..client };
 
     let tenant_id = tenant.clone();
     let client_id = id.clone();
-    let set = Some(client.clone());
-    let set = SetOauthClient { tenant: tenant_id, id: client_id, client: set, version };
-    let set = Operation::SetOauthClient(Box::new(set));
-    let version = call.change(set).await?;
+    let new_client = Some(client.clone());
+    let update = SetOauthClient { tenant: tenant_id, id: client_id, client: new_client, version };
+    let operation = Operation::SetOauthClient(Box::new(update));
+    let version = call.change(operation).await?;
 
     let client = wire::to_pb(&tenant, &id, &KeptOauthClient { client, version });
     Ok(pb::SetOauthClientResponse { client: Some(client) })
@@ -61,8 +62,8 @@ async fn remove_oauth_client(
         Vec::new()
     };
 
-    let set = SetOauthClient { tenant, id, client: None, version };
-    call.change(Operation::SetOauthClient(Box::new(set))).await?;
+    let removal = SetOauthClient { tenant, id, client: None, version };
+    call.change(Operation::SetOauthClient(Box::new(removal))).await?;
     Ok(pb::RemoveOauthClientResponse { streams })
 }
 

@@ -23,7 +23,7 @@ use crate::jwt::claims::Claims;
 use crate::jwt::verify::Verification;
 
 /// The required value of `client_assertion_type`.
-pub(super) const TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+pub(super) const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 /// Tolerated difference between a client's clock and this node's clock, in seconds.
 const CLOCK_SKEW_S: f64 = 60.0;
 /// Maximum lifetime of an assertion, in seconds.
@@ -57,45 +57,50 @@ pub(super) async fn verify(
     let UnauthenticatedRequest { endpoints, tenant, request, .. } = incoming;
 
     // Read `sub` before verifying the signature. It is used only to select the client's keys.
-    let unverified = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-    let unverified =
-        unverified.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
-    let unverified =
-        unverified.as_ref().and_then(|claims| claims.get("sub")?.as_str()).unwrap_or_default();
+    let payload = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+    let unverified_claims =
+        payload.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
+    let claimed_client_id = unverified_claims
+        .as_ref()
+        .and_then(|claims| claims.get("sub")?.as_str())
+        .unwrap_or_default();
 
-    let verified =
-        endpoints.clients.with_keys(tenant, unverified).find_map(|client| {
-            match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
-                Verification::Signed { kind, claims } => {
-                    Some((Arc::clone(client), kind, Claims(claims)))
-                }
-                _ => None,
+    let verified = endpoints.clients.with_keys(tenant, claimed_client_id).find_map(|client| {
+        match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
+            Verification::Signed { kind, claims } => {
+                Some((Arc::clone(client), kind, Claims(claims)))
             }
-        });
+            _ => None,
+        }
+    });
     let Some((client, kind, claims)) = verified else { return Err(OAuthError::invalid_client()) };
 
     if !is_assertion_type(kind.as_deref(), source) {
-        return Err(OAuthError::assertion("has the typ of another kind of token: send JWT"));
+        return Err(OAuthError::invalid_assertion(
+            "has the typ of another kind of token: send JWT",
+        ));
     }
     let provider = match claims.text("iss") {
         Some(issuer) if issuer == client.id => None,
         Some(issuer) if source == AssertionSource::AsBearer && issuer.contains("://") => {
             Some(issuer.to_owned())
         }
-        _ => return Err(OAuthError::assertion("must have the client's id as iss")),
+        _ => return Err(OAuthError::invalid_assertion("must have the client's id as iss")),
     };
 
     let now = endpoints.clients.now().0 as f64 / 1_000.0;
     let Some(validity) = validity_if_current(&claims, now) else {
-        return Err(OAuthError::assertion("has expired, is not valid yet, or lasts over an hour"));
+        return Err(OAuthError::invalid_assertion(
+            "has expired, is not valid yet, or lasts over an hour",
+        ));
     };
 
     if !has_valid_audience(endpoints, &client, &claims, request.uri.path())? {
         let message = "names another server in aud: it must be the tenant's issuer, or this URL";
-        return Err(OAuthError::assertion(message));
+        return Err(OAuthError::invalid_assertion(message));
     }
 
-    let jti = claims.text("jti").ok_or_else(|| OAuthError::assertion("has no jti"))?;
+    let jti = claims.text("jti").ok_or_else(|| OAuthError::invalid_assertion("has no jti"))?;
     consume_jti(incoming, &client, jti, validity).await?;
     Ok(Assertion { client, provider })
 }
@@ -114,8 +119,8 @@ fn is_assertion_type(kind: Option<&str>, source: AssertionSource) -> bool {
 /// of [`CLOCK_SKEW_S`].
 fn validity_if_current(claims: &Claims, now: f64) -> Option<Range<f64>> {
     let expires_at = claims.seconds("exp").ok()??;
-    let claimed = claims.seconds("nbf").ok()?.or(claims.seconds("iat").ok()?);
-    let valid_from = claimed.unwrap_or(0.0).max(expires_at - ASSERTION_LIFETIME_S_MAX);
+    let claimed_start = claims.seconds("nbf").ok()?.or(claims.seconds("iat").ok()?);
+    let valid_from = claimed_start.unwrap_or(0.0).max(expires_at - ASSERTION_LIFETIME_S_MAX);
     (valid_from <= now + CLOCK_SKEW_S && now - CLOCK_SKEW_S <= expires_at)
         .then_some(valid_from..expires_at)
 }
@@ -130,7 +135,7 @@ async fn consume_jti(
 ) -> Result<(), OAuthError> {
     let UnauthenticatedRequest { endpoints, request, is_revocation, deadline, .. } =
         unauthenticated;
-    let seen = v1::SeenOnceRequest {
+    let seen_once = v1::SeenOnceRequest {
         tenant: client.tenant.clone(),
         request: Some(random_request_name()?),
         kind: "client_assertion".to_owned(),
@@ -143,8 +148,11 @@ async fn consume_jti(
     };
 
     let caller = client_caller(client, request, is_revocation);
-    match unary::execute_for_caller(&endpoints.dispatcher, &caller, deadline, seen).await?.refusal {
-        Some(_) => Err(OAuthError::assertion(
+    match unary::execute_for_caller(&endpoints.dispatcher, &caller, deadline, seen_once)
+        .await?
+        .refusal
+    {
+        Some(_) => Err(OAuthError::invalid_assertion(
             "was used before, or may be older than a restore of the cluster: sign a new one with \
              iat for each request",
         )),

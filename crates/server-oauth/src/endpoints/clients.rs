@@ -145,23 +145,30 @@ impl Clients {
                 .fold(false, |is_valid, credentials| is_valid | matches_client(credentials));
             is_valid & tenant.is_none_or(|tenant| client.tenant == tenant)
         };
-        let mut found: Vec<_> = self.configured.iter().filter(is_match).cloned().collect();
+        let mut matching_clients: Vec<_> =
+            self.configured.iter().filter(is_match).cloned().collect();
 
         // Search the cluster's state only while no client has matched.
         let now = self.now();
         for credentials in &candidates {
-            let Some(id) = ClientId::new(&credentials.id).ok().filter(|_| found.is_empty()) else {
+            let Some(id) =
+                ClientId::new(&credentials.id).ok().filter(|_| matching_clients.is_empty())
+            else {
                 break;
             };
             for (client_tenant, _, client) in find_stored(&id)? {
                 let is_match = tenant.is_none_or(|tenant| client_tenant.as_str() == tenant);
                 if is_match && credentials.matches_stored(&client.client, now) {
-                    found.push(Arc::new(from_stored(&client_tenant, id.as_str(), client.client)));
+                    matching_clients.push(Arc::new(from_stored(
+                        &client_tenant,
+                        id.as_str(),
+                        client.client,
+                    )));
                 }
             }
         }
 
-        match &found[..] {
+        match &matching_clients[..] {
             [client] => Ok(Arc::clone(client)),
             [] => Err(OAuthError::invalid_client()),
             // Clients of several tenants match. Unlike a secret, a public client's id or a
@@ -175,8 +182,8 @@ impl Clients {
 fn parse_credentials(headers: &HeaderMap, form: &Form) -> Result<Vec<Credentials>, OAuthError> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let header = values.next();
-    let another = values.next();
-    if another.is_some() {
+    let second_header = values.next();
+    if second_header.is_some() {
         return Err(OAuthError::two_methods());
     }
 
@@ -349,16 +356,19 @@ mod tests {
             made_at: now,
             ends_at,
         };
-        let soon = Some(UnixMs(now.0 + 3_600_000));
-        let secrets =
-            vec![secret(1, "past", Some(now)), secret(2, "old", soon), secret(3, "new", None)];
+        let in_one_hour = Some(UnixMs(now.0 + 3_600_000));
+        let secrets = vec![
+            secret(1, "past", Some(now)),
+            secret(2, "old", in_one_hour),
+            secret(3, "new", None),
+        ];
 
         let find_stored = |id: &ClientId| -> LookupResult {
             let client = OauthClient { secrets: secrets.clone(), ..OauthClient::default() };
             let stored = KeptOauthClient { client, version: 1 };
-            let expected = ["kept", "web"].contains(&id.as_str());
+            let is_stored = ["kept", "web"].contains(&id.as_str());
             let tenant = TenantId::new("acme").expect("the tenant name is valid");
-            Ok(Vec::from_iter(expected.then(|| (tenant, id.clone(), stored))))
+            Ok(Vec::from_iter(is_stored.then(|| (tenant, id.clone(), stored))))
         };
 
         // Returns the client's id, and whether the client comes from the settings.

@@ -41,7 +41,7 @@ impl OAuthError {
         Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..Self::invalid_request(message) }
     }
 
-    pub(super) fn form(error: FormError) -> Self {
+    pub(super) fn invalid_form(error: FormError) -> Self {
         Self::invalid_request(match error {
             FormError::Encoding => {
                 "the form is malformed: percent-encoding of UTF-8 is needed".into()
@@ -51,12 +51,12 @@ impl OAuthError {
         })
     }
 
-    pub(super) fn missing(parameter: &str) -> Self {
+    pub(super) fn missing_parameter(parameter: &str) -> Self {
         Self::invalid_request(format!("the parameter {parameter} is missing"))
     }
 
     /// Creates the error for an invalid client assertion.
-    pub(super) fn assertion(problem: &str) -> Self {
+    pub(super) fn invalid_assertion(problem: &str) -> Self {
         let message = format!("the client assertion {problem}");
         Self::new(StatusCode::UNAUTHORIZED, "invalid_client", message)
     }
@@ -169,11 +169,15 @@ impl From<Failure> for OAuthError {
 
 /// Returns a failure's message without the characters that `error_description` forbids.
 fn description(failure: &Failure) -> String {
-    failure.message.chars().filter(|c| c.is_ascii() && is_allowed(*c as u8)).collect()
+    failure
+        .message
+        .chars()
+        .filter(|c| c.is_ascii() && is_allowed_in_description(*c as u8))
+        .collect()
 }
 
 /// Whether a description may contain this character (RFC 6749 §5.2).
-fn is_allowed(byte: u8) -> bool {
+fn is_allowed_in_description(byte: u8) -> bool {
     matches!(byte, 0x20..=0x7e) && !matches!(byte, b'"' | b'\\')
 }
 
@@ -183,7 +187,11 @@ pub(super) const NO_CACHE_HEADERS: [(&str, &str); 2] =
 
 impl IntoResponse for OAuthError {
     fn into_response(self) -> Response {
-        debug_assert!(self.description.bytes().all(is_allowed), "{}", self.description);
+        debug_assert!(
+            self.description.bytes().all(is_allowed_in_description),
+            "{}",
+            self.description
+        );
         let body = json!({ "error": self.error, "error_description": self.description });
         let json = [(CONTENT_TYPE, "application/json")];
         let mut response = (self.status, json, NO_CACHE_HEADERS, body.to_string()).into_response();

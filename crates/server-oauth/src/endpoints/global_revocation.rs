@@ -42,8 +42,8 @@ use super::assertion::{self, AssertionSource};
 use super::providers::Provider;
 use super::revoke::random_request_name;
 use super::{
-    Endpoints, OAuthError, UnauthenticatedRequest, authenticate, check_authentication,
-    client_caller,
+    Endpoints, OAuthError, UnauthenticatedRequest, authenticate, client_caller,
+    record_authentication,
 };
 
 /// Maximum size of a request body, in bytes.
@@ -88,7 +88,7 @@ pub(super) async fn handle_request(
         is_revocation: true,
         deadline,
     };
-    let (caller, provider) = identify(incoming, &tenant).await?;
+    let (caller, provider) = authenticate_caller(incoming, &tenant).await?;
 
     // This only checks that the caller may use the endpoint. The revocation itself is admitted and
     // counted later.
@@ -141,7 +141,7 @@ pub(super) async fn handle_request(
 }
 
 /// Authenticates the caller as an identity with an API key, or as an OAuth client.
-async fn identify(
+async fn authenticate_caller(
     incoming: UnauthenticatedRequest<'_>,
     tenant: &TenantId,
 ) -> Result<(Arc<Caller>, Provider), Problem> {
@@ -165,7 +165,7 @@ async fn identify(
         authenticate(incoming, &Form::default()).await
     };
 
-    let client = check_authentication(incoming, client).await;
+    let client = record_authentication(incoming, client).await;
     let client = client.map_err(OAuthError::into_failure)?;
     Ok((client_caller(&client, incoming.request, true), Provider { client: Some(client), issuer }))
 }

@@ -32,11 +32,11 @@ pub(super) const SIGNED_TYPE: &str = "application/token-introspection+jwt";
 pub(super) async fn introspect(request: &ClientRequest) -> Result<Response, OAuthError> {
     let members = introspect_token(request).await?.unwrap_or_else(|| json!({ "active": false }));
     let signed = if request.wants_signed { sign(request, &members).await? } else { None };
-    let (kind, body) = match signed {
+    let (content_type, body) = match signed {
         Some(signed) => (SIGNED_TYPE, signed),
         None => ("application/json", members.to_string()),
     };
-    Ok(([(CONTENT_TYPE, kind)], NO_CACHE_HEADERS, body).into_response())
+    Ok(([(CONTENT_TYPE, content_type)], NO_CACHE_HEADERS, body).into_response())
 }
 
 /// Returns the response members that the caller may see, or `None` if the token is inactive.
@@ -45,9 +45,9 @@ async fn introspect_token(request: &ClientRequest) -> Result<Option<Value>, OAut
 
     // Normally a reference token is looked up first. But confirming that no record exists takes a
     // quorum round trip. So if this node has no such record, first try the token as a signed JWT.
-    let is_signed_first =
+    let checks_signature_first =
         token.as_ref().is_some_and(|token| reference_tokens::is_absent_locally(request, token));
-    if is_signed_first && let Some(members) = signed_tokens::introspect(request).await? {
+    if checks_signature_first && let Some(members) = signed_tokens::introspect(request).await? {
         return Ok(Some(members));
     }
 
@@ -57,7 +57,7 @@ async fn introspect_token(request: &ClientRequest) -> Result<Option<Value>, OAut
         return reference.introspect(request).await;
     }
 
-    if !is_signed_first && let Some(members) = signed_tokens::introspect(request).await? {
+    if !checks_signature_first && let Some(members) = signed_tokens::introspect(request).await? {
         return Ok(Some(members));
     }
 
@@ -74,7 +74,7 @@ async fn introspect_token(request: &ClientRequest) -> Result<Option<Value>, OAut
 async fn sign(request: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
     let node = &request.endpoints.dispatcher.services().node;
     // Get the cluster's time, without a round trip if local checks are available.
-    let now = match node.local_checks().point(None) {
+    let now = match node.local_checks().local_read_point(None) {
         Some(point) => point.now,
         None => catch_up(node, request.deadline).await?,
     };

@@ -42,18 +42,18 @@ impl Provider {
         let matches_issuer = |url: &str| url.trim_end_matches('/') == issuer.trim_end_matches('/');
         let node = &endpoints.dispatcher.services().node;
         let tenant_issuer = read_state(node, |rows, _| issuer::load(rows, tenant))?;
-        let listed =
+        let configured_issuers =
             endpoints.subject_issuers.iter().filter(|entry| entry.tenant == tenant.as_str());
 
         if tenant_issuer.is_some_and(|tenant_issuer| matches_issuer(&tenant_issuer.issuer.url))
-            || listed.clone().any(|entry| matches_issuer(&entry.issuer))
+            || configured_issuers.clone().any(|entry| matches_issuer(&entry.issuer))
         {
             return Ok(());
         }
 
         // Refuse if the setting lists only other issuers, or if the caller signed as another
         // issuer.
-        if listed.count() > 0
+        if configured_issuers.count() > 0
             || self.issuer.as_deref().is_some_and(|caller_issuer| !matches_issuer(caller_issuer))
         {
             return Err(not_found_failure(

@@ -61,7 +61,7 @@ pub(super) async fn find_suspended(
     request: &ClientRequest,
     token: &v1::PresentedToken,
 ) -> Result<Option<ReferenceToken>, OAuthError> {
-    let Some((kind, key)) = record_name(request, token) else { return Ok(None) };
+    let Some((kind, key)) = record_kind_and_key(request, token) else { return Ok(None) };
     let node = &request.endpoints.dispatcher.services().node;
 
     // Catch up before reading locally. If this node lags, the leader may have served the preceding
@@ -77,14 +77,14 @@ pub(super) async fn find_suspended(
 /// token.
 pub(super) fn is_absent_locally(request: &ClientRequest, token: &v1::PresentedToken) -> bool {
     let node = &request.endpoints.dispatcher.services().node;
-    let Some(point) = node.local_checks().point(None) else { return false };
-    let Some((kind, key)) = record_name(request, token) else { return false };
+    let Some(point) = node.local_checks().local_read_point(None) else { return false };
+    let Some((kind, key)) = record_kind_and_key(request, token) else { return false };
     let found = node.query(|rows, _| read::record(rows, point.now, &request.tenant, &kind, &key));
     matches!(found, Ok(Err(Refusal::NotFound)))
 }
 
 /// Returns the kind and key of the record that would hold this token.
-fn record_name(
+fn record_kind_and_key(
     request: &ClientRequest,
     token: &v1::PresentedToken,
 ) -> Option<(RecordKind, KeyDigest)> {

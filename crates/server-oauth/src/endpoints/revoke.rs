@@ -30,7 +30,7 @@ use super::{ClientRequest, reference_tokens};
 /// Handles a revocation request. The module's documentation lists the responses.
 pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthError> {
     let token = request.token()?;
-    let stored = async {
+    let stored_revocation = async {
         let Some(token) = token else { return Ok(false) };
         revoke_stored(request, token).await
     };
@@ -38,14 +38,15 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthErr
     // A stored opaque token may also be a signed JWT, so it is revoked in both ways. The two
     // revocations run concurrently, because with local checks each of them has to wait for the
     // other nodes.
-    let (was_stored, denied) = tokio::join!(stored, signed_tokens::revoke(request));
+    let (was_stored, signed_outcome) =
+        tokio::join!(stored_revocation, signed_tokens::revoke(request));
 
     let was_stored = was_stored?;
     // The token is unknown, but without its quotes or prefix it may be valid. Don't report success.
-    if !was_stored && request.is_pasted() {
+    if !was_stored && request.token_has_paste_artifacts() {
         return Err(OAuthError::pasted());
     }
-    match denied? {
+    match signed_outcome? {
         RevocationOutcome::MaybeValid if !was_stored => Err(OAuthError::signed_token()),
         RevocationOutcome::OtherClient if !was_stored => Err(request.refuse_foreign_token()),
         _ => Ok(NO_CACHE_HEADERS.into_response()),

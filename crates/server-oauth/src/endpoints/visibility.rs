@@ -36,7 +36,7 @@ impl Claims {
         let node = &request.endpoints.dispatcher.services().node;
 
         // Fast path: local time is precise enough if the token is not about to expire.
-        if let Some(point) = node.local_checks().point(None)
+        if let Some(point) = node.local_checks().local_read_point(None)
             && is_valid_at(point.now)
             && is_valid_at(point.now.plus(LocalChecks::EXPIRY_MARGIN))
         {

@@ -41,8 +41,8 @@ impl Claims {
     }
 
     /// Returns whether `time` lies between `nbf` and `exp`. An absent claim sets no limit.
-    pub(crate) fn is_current_at(&self, clock: UnixMs) -> bool {
-        let now = clock.0 as f64 / 1_000.0;
+    pub(crate) fn is_current_at(&self, time: UnixMs) -> bool {
+        let now = time.0 as f64 / 1_000.0;
         let is_unexpired = self.seconds("exp").map(|exp| exp.is_none_or(|exp| now < exp));
         let has_begun = self.seconds("nbf").map(|nbf| nbf.is_none_or(|nbf| nbf <= now));
         is_unexpired == Ok(true) && has_begun == Ok(true)
@@ -74,8 +74,8 @@ impl Claims {
         // Leave out a `jti` that is too long or comes without a client, because an attempt to
         // revoke such a `jti` fails. All other revocations still apply, as for a token without a
         // `jti`.
-        let is_long = self.text("jti").is_some_and(|jti| jti.len() > ID_BYTES_MAX);
-        let jti = if client.is_some() && !is_long { self.id("jti")? } else { None };
+        let is_jti_too_long = self.text("jti").is_some_and(|jti| jti.len() > ID_BYTES_MAX);
+        let jti = if client.is_some() && !is_jti_too_long { self.id("jti")? } else { None };
 
         let family = self.parse_claim("jeton_family", hex::decode_array::<16>)?;
         Ok(v1::AccessClaims {
@@ -118,11 +118,11 @@ impl Claims {
     /// Returns whether `iat` is no later than `time`, allowing for clock skew. A token with a
     /// future `iat` would escape all revocations until then. A token with a `jpos` always passes,
     /// because revocations compare its position instead.
-    pub(crate) fn was_issued_by(&self, clock: UnixMs) -> bool {
+    pub(crate) fn was_issued_by(&self, time: UnixMs) -> bool {
         if self.has("jpos") {
             return true;
         }
-        let latest = clock.plus(ACCESS_SKEW);
+        let latest = time.plus(ACCESS_SKEW);
         self.issued_at().is_ok_and(|issued_at| issued_at.is_none_or(|at| at <= latest))
     }
 
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn integer_id_is_accepted_unless_rounded() {
+    fn numeric_id_is_accepted_only_if_it_is_an_exact_integer() {
         let subject = |number| {
             let text = format!(r#"{{ "sub": {number} }}"#);
             claims(serde_json::from_str(&text).expect("JSON")).id("sub").ok().flatten()
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn token_is_valid_from_nbf_until_exp() {
-        let current = |value: Value| {
+        let is_current = |value: Value| {
             let Value::Object(members) = value else { panic!("an object") };
             Claims(members).is_current_at(UnixMs(1_800_000_000_500))
         };
@@ -239,7 +239,7 @@ mod tests {
             json!({ "exp": 1_800_000_000.6 }),
             json!({ "exp": "1800000001", "nbf": "1800000000.5" }),
         ] {
-            assert!(current(value.clone()), "{value}");
+            assert!(is_current(value.clone()), "{value}");
         }
 
         for value in [
@@ -253,7 +253,7 @@ mod tests {
             json!({ "nbf": "1800000000.6" }),
             json!({ "nbf": true }),
         ] {
-            assert!(!current(value.clone()), "{value}");
+            assert!(!is_current(value.clone()), "{value}");
         }
     }
 }

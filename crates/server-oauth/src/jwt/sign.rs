@@ -72,7 +72,8 @@ pub(crate) fn parse_algorithm(name: &str) -> Option<Algorithm> {
 
 /// Generates a private key. This is CPU-intensive for RSA, which searches for two primes.
 pub(crate) fn generate_key(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningError> {
-    let failed = |_| signing_error("cannot generate a key: the system's random source failed");
+    let generation_error =
+        |_| signing_error("cannot generate a key: the system's random source failed");
     let ecdsa = |curve| EcdsaKeyPair::generate(curve)?.to_pkcs8v1();
 
     let generated = match algorithm {
@@ -80,12 +81,12 @@ pub(crate) fn generate_key(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, S
         Algorithm::ES384 => ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING),
         Algorithm::EdDSA => Ed25519KeyPair::generate().and_then(|pair| pair.to_pkcs8v1()),
         _ => {
-            let key = KeyPair::generate(KeySize::Rsa2048).map_err(failed)?;
-            let der: Pkcs8V1Der<'_> = key.as_der().map_err(failed)?;
-            return stored_form(der.as_ref(), Some(algorithm));
+            let key = KeyPair::generate(KeySize::Rsa2048).map_err(generation_error)?;
+            let der: Pkcs8V1Der<'_> = key.as_der().map_err(generation_error)?;
+            return pkcs8_to_stored_form(der.as_ref(), Some(algorithm));
         }
     };
-    Ok(Zeroizing::new(generated.map_err(failed)?.as_ref().to_vec()))
+    Ok(Zeroizing::new(generated.map_err(generation_error)?.as_ref().to_vec()))
 }
 
 /// Parses a PEM private key in any common format, and returns it in the stored form. `requested`
@@ -97,7 +98,7 @@ pub(crate) fn from_pem(
     let pem = Zeroizing::new(read_pem(text)?);
     let key = match &*pem {
         PrivateKeyDer::Pkcs1(key) => {
-            stored_rsa(key.secret_pkcs1_der(), Algorithm::RS256, requested)?
+            rsa_to_stored_form(key.secret_pkcs1_der(), Algorithm::RS256, requested)?
         }
         PrivateKeyDer::Sec1(key) => {
             let read =
@@ -105,9 +106,9 @@ pub(crate) fn from_pem(
             let key = CURVES.into_iter().find_map(|curve| read(curve)?.to_pkcs8v1().ok());
             let key =
                 key.ok_or_else(|| key_file_error("is damaged, or on an unsupported curve"))?;
-            stored_form(key.as_ref(), requested)?
+            pkcs8_to_stored_form(key.as_ref(), requested)?
         }
-        key => stored_form(key.secret_der(), requested)?,
+        key => pkcs8_to_stored_form(key.secret_der(), requested)?,
     };
 
     // Deriving the public key checks that the private key is usable.
@@ -154,22 +155,24 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
 }
 
 /// Converts a PKCS #8 key to the form that is stored.
-fn stored_form(
+fn pkcs8_to_stored_form(
     der: &[u8],
     requested: Option<Algorithm>,
 ) -> Result<Zeroizing<Vec<u8>>, SigningError> {
-    let info = read_pkcs8(der).map_err(damaged_key)?;
+    let info = read_pkcs8(der).map_err(damaged_key_error)?;
     let declared = key_algorithm(&info)
         .ok_or_else(|| key_file_error("has an unsupported algorithm or curve"))?;
 
     match (declared, requested.unwrap_or(declared)) {
         (Algorithm::RS256 | Algorithm::PS256, _) => {
-            stored_rsa(info.private_key.as_bytes(), declared, requested)
+            rsa_to_stored_form(info.private_key.as_bytes(), declared, requested)
         }
-        (declared, requested) if declared != requested => Err(wrong_algorithm(declared, requested)),
+        (declared, requested) if declared != requested => {
+            Err(algorithm_mismatch_error(declared, requested))
+        }
         // The JWT library reads an Ed25519 key only without its public key and attributes.
         (Algorithm::EdDSA, _) => {
-            encode_pkcs8(info.algorithm, info.private_key.as_bytes()).map_err(damaged_key)
+            encode_pkcs8(info.algorithm, info.private_key.as_bytes()).map_err(damaged_key_error)
         }
         _ => Ok(Zeroizing::new(der.to_vec())),
     }
@@ -177,12 +180,12 @@ fn stored_form(
 
 /// Checks the size of a PKCS #1 RSA key, and converts it to the stored form. `declared` is the
 /// algorithm that the key file specifies.
-fn stored_rsa(
+fn rsa_to_stored_form(
     key: &[u8],
     declared: Algorithm,
     requested: Option<Algorithm>,
 ) -> Result<Zeroizing<Vec<u8>>, SigningError> {
-    match modulus_bits(key).map_err(damaged_key)? {
+    match modulus_bits(key).map_err(damaged_key_error)? {
         ..RSA_BITS_MIN => {
             return Err(signing_error("is too short: RSA keys have 2048 bits or more today"));
         }
@@ -194,17 +197,17 @@ fn stored_rsa(
         (Algorithm::RS256, Algorithm::RS256) => Ok(Zeroizing::new(key.to_vec())),
         (_, Algorithm::PS256) => {
             let pss = AlgorithmIdentifierRef { oid: RSASSA_PSS, parameters: Some(AnyRef::NULL) };
-            encode_pkcs8(pss, key).map_err(damaged_key)
+            encode_pkcs8(pss, key).map_err(damaged_key_error)
         }
-        (declared, requested) => Err(wrong_algorithm(declared, requested)),
+        (declared, requested) => Err(algorithm_mismatch_error(declared, requested)),
     }
 }
 
-fn damaged_key(error: der::Error) -> SigningError {
+fn damaged_key_error(error: der::Error) -> SigningError {
     key_file_error(&format!("is damaged ({error})"))
 }
 
-fn wrong_algorithm(declared: Algorithm, requested: Algorithm) -> SigningError {
+fn algorithm_mismatch_error(declared: Algorithm, requested: Algorithm) -> SigningError {
     SigningError(format!("is for {declared:?}, and can't sign with {requested:?}"))
 }
 
@@ -214,8 +217,9 @@ fn modulus_bits(key: &[u8]) -> der::Result<usize> {
     let mut fields = SliceReader::new(AnyRef::decode(&mut SliceReader::new(key)?)?.value())?;
     let _version: u8 = fields.decode()?;
     let modulus: UintRef<'_> = fields.decode()?;
-    let unused = modulus.as_bytes().first().map_or(0, |first| first.leading_zeros() as usize);
-    Ok(modulus.as_bytes().len() * 8 - unused)
+    let leading_zero_bits =
+        modulus.as_bytes().first().map_or(0, |first| first.leading_zeros() as usize);
+    Ok(modulus.as_bytes().len() * 8 - leading_zero_bits)
 }
 
 /// Parses a PKCS #8 key. Ignores trailing bytes, which a stored key may have.
@@ -399,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_found_in_a_file_that_was_edited_or_has_other_blocks() {
+    fn pem_key_is_parsed_despite_paste_damage_or_extra_blocks() {
         let key = generate_key(Algorithm::ES384).expect("a key");
         let text = pem("PRIVATE KEY", &key);
         let pair = EcdsaKeyPair::from_pkcs8(CURVES[1], &key).expect("a key");
@@ -420,7 +424,8 @@ mod tests {
     #[test]
     fn pss_key_is_stored_in_backward_compatible_form() {
         let rsa = generate_key(Algorithm::RS256).expect("a key");
-        let stored = stored_rsa(&rsa, Algorithm::RS256, Some(Algorithm::PS256)).expect("a key");
+        let stored =
+            rsa_to_stored_form(&rsa, Algorithm::RS256, Some(Algorithm::PS256)).expect("a key");
         // DER: version 0, RSASSA-PSS with NULL parameters, and the start of the key's octet string.
         let head = [2, 1, 0, 0x30, 13, 6, 9, 42, 134, 72, 134, 247, 13, 1, 1, 10, 5, 0, 4, 0x82];
         assert_eq!((&stored[4..24], &stored[26..]), (&head[..], &rsa[..]));

@@ -80,7 +80,7 @@ struct KeyFile {
     config: TokenKeys,
     keys: ArcSwap<Vec<Key>>,
     /// Whether the last reload failed. This keeps the error from being logged repeatedly.
-    stale: AtomicBool,
+    has_reload_failed: AtomicBool,
 }
 
 struct Key {
@@ -162,7 +162,7 @@ impl TokenVerifier {
     pub fn open(configured: &[TokenKeys]) -> Result<Self, KeysError> {
         let sources = configured.iter().map(|config| {
             let keys = ArcSwap::from_pointee(KeyFile::read(config)?);
-            Ok(KeyFile { config: config.clone(), keys, stale: AtomicBool::new(false) })
+            Ok(KeyFile { config: config.clone(), keys, has_reload_failed: AtomicBool::new(false) })
         });
         Ok(Self(sources.collect::<Result<Vec<_>, _>>()?.into()))
     }
@@ -173,18 +173,18 @@ impl TokenVerifier {
             let tenant = &*source.config.tenant;
             match KeyFile::read(&source.config) {
                 Ok(keys) => {
-                    let names = |keys: &[Key]| -> Vec<_> {
+                    let key_ids = |keys: &[Key]| -> Vec<_> {
                         keys.iter().map(|key| key.id.clone()).collect()
                     };
-                    if names(&keys) != names(&source.keys.load()) {
+                    if key_ids(&keys) != key_ids(&source.keys.load()) {
                         info!(tenant, keys = keys.len(), "new keys for access tokens were loaded");
                     }
 
                     source.keys.store(Arc::new(keys));
-                    source.stale.store(false, Ordering::Release);
+                    source.has_reload_failed.store(false, Ordering::Release);
                 }
                 Err(error) => {
-                    if !source.stale.swap(true, Ordering::AcqRel) {
+                    if !source.has_reload_failed.swap(true, Ordering::AcqRel) {
                         let why = error_chain(&error);
                         error!(tenant, why, "the keys of access tokens can't be reloaded");
                     }
@@ -253,14 +253,14 @@ mod tests {
             "y":"B3dVENuO0EApPZrGn3Qw27p9reY86YIpngS3nSJ4c9E"}"#,
     ];
 
-    fn set(keys: &[&str]) -> String {
+    fn key_set_json(keys: &[&str]) -> String {
         format!("{{\"keys\":[{}]}}", keys.join(","))
     }
 
     #[test]
     fn unknown_and_non_signing_keys_are_skipped() {
         let ids = |keys: &[&str]| -> Vec<_> {
-            parse_key_set(&set(keys)).into_iter().filter_map(|key| key.id).collect()
+            parse_key_set(&key_set_json(keys)).into_iter().filter_map(|key| key.id).collect()
         };
         let secret = r#"{"kty":"oct","k":"c2VjcmV0","kid":"3"}"#;
         let encryption_key = KEYS[0].replace("\"sig\"", "\"enc\"");
@@ -281,12 +281,12 @@ mod tests {
         std::fs::write(&file, "{}").unwrap();
         assert!(matches!(TokenVerifier::open(&configured), Err(KeysError::None { .. })));
 
-        std::fs::write(&file, set(&KEYS[..1])).unwrap();
+        std::fs::write(&file, key_set_json(&KEYS[..1])).unwrap();
         let verifier = TokenVerifier::open(&configured).unwrap();
         let key_count = || verifier.0[0].keys.load().len();
 
         // A reload picks up an added key.
-        std::fs::write(&file, set(&KEYS)).unwrap();
+        std::fs::write(&file, key_set_json(&KEYS)).unwrap();
         verifier.reload();
         assert_eq!(key_count(), 2);
 

@@ -24,7 +24,7 @@ use tonic::Code;
 
 use super::Transmitter;
 use crate::jwt::sign;
-use crate::signals::events::{self, UPDATED};
+use crate::signals::events::{self, STREAM_UPDATED};
 use crate::signals::outbox::{Outbox, ReadLimit};
 use crate::signals::retry_schedule::delivery_problem;
 
@@ -50,9 +50,9 @@ pub fn methods(table: MethodTable, transmitter: Arc<Transmitter>) -> MethodTable
 
 async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIssuerResponse> {
     let tenant = check::tenant(&call.request.tenant)?;
-    let ahead = call.request.publish_ahead_ms.map_or(PUBLISH_AHEAD_DEFAULT, DurationMs);
-    if ahead > PUBLISH_AHEAD_MAX {
-        let problem = format!("is {}: at most {} (7 days)", ahead.0, PUBLISH_AHEAD_MAX.0);
+    let publish_ahead = call.request.publish_ahead_ms.map_or(PUBLISH_AHEAD_DEFAULT, DurationMs);
+    if publish_ahead > PUBLISH_AHEAD_MAX {
+        let problem = format!("is {}: at most {} (7 days)", publish_ahead.0, PUBLISH_AHEAD_MAX.0);
         return Err(Violation::new("publish_ahead_ms", problem).into());
     }
 
@@ -69,26 +69,29 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
         })?),
     };
 
-    let stored = call.read_rows(|rows, meta| {
+    let state_read = call.read_rows(|rows, meta| {
         Ok((issuer::load(rows, &tenant)?, read::tenant(rows, &tenant)?.is_some(), meta.clock))
     });
-    let (before, tenant_exists, now) = stored.await?;
+    let (existing_issuer, tenant_exists, now) = state_read.await?;
     if !tenant_exists {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
 
-    let version = before.as_ref().map_or(0, |stored| stored.version);
-    let mut keys = before.as_ref().map(|stored| stored.issuer.keys.clone()).unwrap_or_default();
+    let version = existing_issuer.as_ref().map_or(0, |stored| stored.version);
+    let mut keys =
+        existing_issuer.as_ref().map(|stored| stored.issuer.keys.clone()).unwrap_or_default();
     keys.retain(|key| key.ends_at.is_none_or(|at| now < at));
 
     // Add a key. An issuer's first key signs immediately. A later key is published in advance, so
     // that receivers can fetch it before it is used.
     if keys.is_empty() || call.request.new_key || !call.request.private_key.is_empty() {
-        let signs_from = if keys.is_empty() { now } else { now.plus(ahead) };
+        let signs_from = if keys.is_empty() { now } else { now.plus(publish_ahead) };
         let pem = call.request.private_key.clone();
         let mut key =
             import_or_generate_key(&call.services, &tenant, pem, algorithm, signs_from).await?;
-        if !sign::is_backward_compatible(&key.private.0) && !is_upgraded(&call.services) {
+        if !sign::is_backward_compatible(&key.private.0)
+            && !all_members_run_this_release(&call.services)
+        {
             let message = "older members can't sign with such a key: upgrade all of them first";
             return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
         }
@@ -116,7 +119,7 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
     let or_previous = |requested: &str, previous: Option<&Arc<str>>| -> Option<Arc<str>> {
         if requested.trim().is_empty() { previous.cloned() } else { Some(requested.trim().into()) }
     };
-    let previous = before.as_ref().map(|stored| &stored.issuer);
+    let previous = existing_issuer.as_ref().map(|stored| &stored.issuer);
     let url = or_previous(&call.request.url, previous.map(|issuer| &issuer.url));
     let url =
         url.ok_or_else(|| Violation::new("url", "is missing: this tenant has no issuer yet"))?;
@@ -127,8 +130,8 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
     let issuer = Issuer { url, endpoints, keys };
 
     let set = SetIssuer { tenant: tenant.clone(), issuer: Some(issuer.clone()), version };
-    let set = Operation::SetIssuer(Box::new(set));
-    let version = call.change(set).await?;
+    let operation = Operation::SetIssuer(Box::new(set));
+    let version = call.change(operation).await?;
 
     let issuer = wire::issuer_to_pb(&tenant, &StoredIssuer { issuer, version });
     Ok(pb::SetIssuerResponse { issuer: Some(issuer) })
@@ -140,8 +143,8 @@ async fn remove_issuer(
     let tenant = check::tenant(&call.request.tenant)?;
     let stored = call.read_rows(|rows, _| issuer::load(rows, &tenant)).await?;
     let version = stored.map_or(0, |stored| stored.version);
-    let set = Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer: None, version }));
-    call.change(set).await?;
+    let operation = Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer: None, version }));
+    call.change(operation).await?;
     Ok(pb::RemoveIssuerResponse {})
 }
 
@@ -170,19 +173,19 @@ async fn set_stream(
     let mut stream = update.apply_to(before.clone())?;
     check_stream(&transmitter, &tenant, before.as_ref(), &mut stream)?;
     let status = stream.status;
-    let is_changed = before.is_some_and(|before| before.status != status);
+    let has_status_changed = before.is_some_and(|before| before.status != status);
 
     let set = SetStream { tenant: tenant.clone(), id: id.clone(), stream: Some(stream), version };
     call.change(Operation::SetStream(Box::new(set))).await?;
 
     // Notify the receiver of the new status with a `stream-updated` event.
-    if is_changed {
+    if has_status_changed {
         let details =
             serde_json::json!({ "status": status.name(), "reason": OPERATOR_CHANGE_REASON });
         call.permit
             .execute(
                 &services.node,
-                events::stream_event_command(&tenant, &id, UPDATED, &details)?,
+                events::stream_event_command(&tenant, &id, STREAM_UPDATED, &details)?,
                 deadline,
             )
             .await?;
@@ -204,7 +207,7 @@ fn check_stream(
     let services = &transmitter.services;
     let invalid = |field: &str, problem: &str| Err(Violation::new(field, problem).into());
     if before.is_none_or(|before| before.events != stream.events) {
-        stream.events = events::full_names(&stream.events)
+        stream.events = events::expand_type_names(&stream.events)
             .and_then(|events| events::check_types(&events).map(|()| events))
             .map_err(|problem| Violation::new("stream.events", problem))?;
     }
@@ -257,8 +260,8 @@ async fn remove_stream(
     let (tenant, id) = wire::decode_stream_ids(&call.request.tenant, &call.request.id, "")?;
     let stored = call.read_rows(|rows, _| stream::load(rows, &tenant, &id)).await?;
     let version = stored.map_or(0, |(stored, _)| stored.version);
-    let set = Operation::SetStream(Box::new(SetStream { tenant, id, stream: None, version }));
-    call.change(set).await?;
+    let operation = Operation::SetStream(Box::new(SetStream { tenant, id, stream: None, version }));
+    call.change(operation).await?;
     Ok(pb::RemoveStreamResponse {})
 }
 
@@ -282,10 +285,10 @@ async fn describe_stream(
         found.ok_or_else(|| not_found_failure("there is no such stream"))?;
 
     let outbox = Outbox::read(node, tenant, id, BACKLOG_READ_LIMIT, None).await;
-    let behind =
+    let behind_since =
         outbox.map_err(|error| state_unreadable(&error))?.and_then(|outbox| outbox.behind_since());
 
-    let cut_off = read_state(node, |rows, meta| {
+    let access_problem = read_state(node, |rows, meta| {
         Ok(has_owner_lost_access(rows, tenant, id, &stored.stream)?.then(|| pb::DeliveryProblem {
             all_wait: true,
             reason: "its owner is removed or suspended, or has no role that may receive".to_owned(),
@@ -293,12 +296,12 @@ async fn describe_stream(
             ..pb::DeliveryProblem::default()
         }))
     })?;
-    let problem = cut_off.or_else(|| delivery_problem(&node.status(), tenant, id));
-    Ok(wire::stream_to_pb(tenant, id, &stored, &acknowledged, behind, problem))
+    let problem = access_problem.or_else(|| delivery_problem(&node.status(), tenant, id));
+    Ok(wire::stream_to_pb(tenant, id, &stored, &acknowledged, behind_since, problem))
 }
 
 /// Returns whether all members run the same release as this node.
-fn is_upgraded(services: &Services) -> bool {
+fn all_members_run_this_release(services: &Services) -> bool {
     let status = services.node.status();
     let mut others = status.members.iter().filter(|member| member.id != status.node);
     others.all(|member| member.health.release == release::name())

@@ -33,9 +33,10 @@ use sha2::{Digest as _, Sha256};
 /// A session, a login or a token has ended (CAEP §3.1).
 const SESSION_REVOKED: &str = "https://schemas.openid.net/secevent/caep/event-type/session-revoked";
 /// An account was disabled (RISC §2.3).
-const DISABLED: &str = "https://schemas.openid.net/secevent/risc/event-type/account-disabled";
+const ACCOUNT_DISABLED: &str =
+    "https://schemas.openid.net/secevent/risc/event-type/account-disabled";
 /// An account was enabled (RISC §2.4).
-const ENABLED: &str = "https://schemas.openid.net/secevent/risc/event-type/account-enabled";
+const ACCOUNT_ENABLED: &str = "https://schemas.openid.net/secevent/risc/event-type/account-enabled";
 /// The event with which a receiver tests its stream (SSF §8.1.4). It needs no subscription, and is
 /// sent only to the stream being tested.
 pub(crate) const VERIFICATION: &str =
@@ -43,7 +44,7 @@ pub(crate) const VERIFICATION: &str =
 /// Notifies clients that a user has signed out (OpenID Connect Back-Channel Logout §2.4).
 const LOGOUT: &str = "http://schemas.openid.net/event/backchannel-logout";
 /// The stream was paused, disabled or enabled again, or has missed events (SSF §8.1.5).
-pub(crate) const UPDATED: &str =
+pub(crate) const STREAM_UPDATED: &str =
     "https://schemas.openid.net/secevent/ssf/event-type/stream-updated";
 
 /// The content of a security event, before it is signed for a receiver.
@@ -63,15 +64,15 @@ pub(crate) struct SecurityEvent {
 }
 
 /// Returns the event types that streams can request.
-pub(crate) fn supported() -> Vec<String> {
-    let built_in = [SESSION_REVOKED, DISABLED, ENABLED].map(str::to_owned);
+pub(crate) fn supported_types() -> Vec<String> {
+    let built_in = [SESSION_REVOKED, ACCOUNT_DISABLED, ACCOUNT_ENABLED].map(str::to_owned);
     built_in.into_iter().chain(signal::event_types()).collect()
 }
 
 /// Expands short event names such as `session-revoked` to their full URIs. Leaves URIs unchanged,
 /// and fails for an unknown short name.
-pub(crate) fn full_names(requested: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
-    let known = supported();
+pub(crate) fn expand_type_names(requested: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
+    let known = supported_types();
     let short_name = |event: &str| event.rsplit('/').next().unwrap_or_default().to_owned();
     let resolve = |requested: &Arc<str>| match known
         .iter()
@@ -90,7 +91,7 @@ pub(crate) fn full_names(requested: &[Arc<str>]) -> Result<Vec<Arc<str>>, String
 /// Fails if any of the event types is unsupported. This check is for operators only: receivers may
 /// request unsupported types, and the response lists the types that they will get.
 pub(crate) fn check_types(events: &[Arc<str>]) -> Result<(), String> {
-    let known = supported();
+    let known = supported_types();
     let unknown = events.iter().find(|event| known.iter().all(|known| **known != ***event));
     unknown.map_or(Ok(()), |event| Err(format!("names \"{event}\", which is never sent")))
 }
@@ -98,7 +99,7 @@ pub(crate) fn check_types(events: &[Arc<str>]) -> Result<(), String> {
 impl SecurityEvent {
     /// Returns whether the event disables or enables an account.
     pub(crate) fn is_account_state(&self) -> bool {
-        [DISABLED, ENABLED].contains(&&*self.event)
+        [ACCOUNT_DISABLED, ACCOUNT_ENABLED].contains(&&*self.event)
     }
 
     fn new(event: &str, subject: Value, details: Value) -> Self {
@@ -110,20 +111,25 @@ impl SecurityEvent {
     /// than the feed's retention. It is a `session-revoked` for the whole tenant, so that the
     /// receiver revokes all older sessions. A receiver that doesn't subscribe to `session-revoked`
     /// gets `stream-updated` instead.
-    pub(crate) fn missed(id: &StreamId, tenant: &TenantId, stream: &Stream, now: UnixMs) -> Self {
+    pub(crate) fn for_missed_events(
+        id: &StreamId,
+        tenant: &TenantId,
+        stream: &Stream,
+        now: UnixMs,
+    ) -> Self {
         let reason = "This receiver was away for longer than events are kept, and missed some.";
         let wants = |event: &str| {
             stream.events.is_empty() || stream.events.iter().any(|wanted| **wanted == *event)
         };
 
         let notice = if wants(SESSION_REVOKED) {
-            let all = json!({ "format": "complex", "tenant": opaque(tenant.as_str()) });
+            let whole_tenant = json!({ "format": "complex", "tenant": opaque(tenant.as_str()) });
             let at = now.0 / 1_000;
             let details = json!({ "event_timestamp": at, "reason_admin": { "en": reason } });
-            Self::new(SESSION_REVOKED, all, details)
+            Self::new(SESSION_REVOKED, whole_tenant, details)
         } else {
             let details = json!({ "status": "enabled", "reason": reason });
-            Self::new(UPDATED, opaque(id.as_str()), details)
+            Self::new(STREAM_UPDATED, opaque(id.as_str()), details)
         };
         Self { target_stream: Some(id.clone()), ..notice }
     }
@@ -188,8 +194,9 @@ impl EventConverter<'_> {
         // lists all sessions and families that it revoked: each of those gets its own event.
         let is_itemized = |change: &Change| match change {
             Change::Cutoff { except, .. } => {
-                let more = |change: &Change| matches!(change, Change::Ended(ended) if ended.more);
-                *except != Except::default() && !entry.changes.iter().any(more)
+                let is_truncated_list =
+                    |change: &Change| matches!(change, Change::Ended(ended) if ended.more);
+                *except != Except::default() && !entry.changes.iter().any(is_truncated_list)
             }
             _ => false,
         };
@@ -220,45 +227,52 @@ impl EventConverter<'_> {
         at: UnixMs,
         change: &Change,
     ) -> Result<Vec<(String, SecurityEvent)>, TablesError> {
-        let revoked = |subject, message: &str| {
+        let revocation_event = |subject, message: &str| {
             let seconds = at.0 / 1_000;
             let details = json!({ "event_timestamp": seconds, "reason_admin": { "en": message } });
             SecurityEvent::new(SESSION_REVOKED, subject, details)
         };
-        let account = |event, user| {
+        let account_event = |event, user| {
             SecurityEvent::new(event, user, json!({ "event_timestamp": at.0 / 1_000 }))
         };
 
         let converted = match change {
-            Change::SessionEnded { session } => {
-                revoked(self.session(session)?, "The user has signed out, or was signed out.")
-            }
+            Change::SessionEnded { session } => revocation_event(
+                self.session_subject(session)?,
+                "The user has signed out, or was signed out.",
+            ),
             Change::FamilyRevoked { family, cause } => {
-                revoked(self.family(*family)?, reason(*cause))
+                revocation_event(self.family_subject(*family)?, describe_cause(*cause))
             }
             Change::Ended(ended) if ended.but_for_some && !ended.more => {
                 let message = "All but the excepted ones were revoked.";
                 let mut events = Vec::new();
                 for session in &ended.sessions {
-                    events.push((session.to_string(), revoked(self.session(session)?, message)));
+                    events.push((
+                        session.to_string(),
+                        revocation_event(self.session_subject(session)?, message),
+                    ));
                 }
                 for family in &ended.families {
-                    events.push((family.to_string(), revoked(self.family(*family)?, message)));
+                    events.push((
+                        family.to_string(),
+                        revocation_event(self.family_subject(*family)?, message),
+                    ));
                 }
                 return Ok(events);
             }
             Change::Cutoff { subject, client, device, session, .. } => {
                 let members = [
-                    ("user", subject.as_ref().and_then(|id| self.user(id))),
+                    ("user", subject.as_ref().and_then(|id| self.user_subject(id))),
                     ("application", client.as_ref().map(|id| opaque(id.as_str()))),
                     ("device", device.as_ref().map(|id| opaque(id.as_str()))),
                     ("session", session.as_ref().map(|id| opaque(id.as_str()))),
                 ];
-                revoked(self.complex(members), "Everything older was revoked.")
+                revocation_event(self.complex_subject(members), "Everything older was revoked.")
             }
             Change::Reauthentication { subject } => {
-                let subject = self.complex([("user", self.user(subject))]);
-                revoked(subject, "The user has to sign in again.")
+                let subject = self.complex_subject([("user", self.user_subject(subject))]);
+                revocation_event(subject, "The user has to sign in again.")
             }
             // Wrap the token in a complex subject, because receivers need not support `jwt_id` as a
             // top-level subject (CAEP Interoperability §2.5).
@@ -266,33 +280,35 @@ impl EventConverter<'_> {
                 let token = json!({ "format": "jwt_id", "iss": self.issuer, "jti": jti.as_str() });
                 let members =
                     [("application", Some(opaque(client.as_str()))), ("session", Some(token))];
-                revoked(self.complex(members), "The access token was revoked.")
+                revocation_event(self.complex_subject(members), "The access token was revoked.")
             }
             // Account events apply only to users (RISC §2.3). Other suspensions become
             // `session-revoked`.
             Change::Suspended { what: what @ Suspendable::Subject(_) } => {
-                account(DISABLED, self.suspended_subject(what)?)
+                account_event(ACCOUNT_DISABLED, self.suspended_subject(what)?)
             }
             Change::Resumed { what: what @ Suspendable::Subject(_) } => {
-                account(ENABLED, self.suspended_subject(what)?)
+                account_event(ACCOUNT_ENABLED, self.suspended_subject(what)?)
             }
             Change::Suspended { what } => {
-                revoked(self.suspended_subject(what)?, "Access was suspended.")
+                revocation_event(self.suspended_subject(what)?, "Access was suspended.")
             }
             Change::Resumed { .. } => return Ok(Vec::new()),
-            Change::Signal(signal) => self.signal(signal, at),
+            Change::Signal(signal) => self.convert_signal(signal, at),
             // A kind of change that this release doesn't know.
             _ => return Ok(Vec::new()),
         };
         Ok(vec![(String::new(), converted)])
     }
 
-    fn signal(&self, signal: &Signal, at: UnixMs) -> SecurityEvent {
-        let details: Map<String, Value> = serde_json::from_str(&signal.details).unwrap_or_default();
-        let mut event = SecurityEvent::new(&signal.event, Value::Null, Value::Object(details));
-        event.target_stream = signal.stream.clone();
+    fn convert_signal(&self, convert_signal: &Signal, at: UnixMs) -> SecurityEvent {
+        let details: Map<String, Value> =
+            serde_json::from_str(&convert_signal.details).unwrap_or_default();
+        let mut event =
+            SecurityEvent::new(&convert_signal.event, Value::Null, Value::Object(details));
+        event.target_stream = convert_signal.stream.clone();
 
-        event.subject = match (&signal.subject, &signal.stream) {
+        event.subject = match (&convert_signal.subject, &convert_signal.stream) {
             (Some(subject), _) => {
                 let details = &mut event.details;
                 details.entry("event_timestamp").or_insert_with(|| (at.0 / 1_000).into());
@@ -306,7 +322,7 @@ impl EventConverter<'_> {
                 if device.is_some() {
                     details.remove("subject");
                 }
-                self.complex([("user", self.user(subject)), ("device", device)])
+                self.complex_subject([("user", self.user_subject(subject)), ("device", device)])
             }
             (None, stream) => opaque(stream.as_ref().map_or("", StreamId::as_str)),
         };
@@ -314,7 +330,7 @@ impl EventConverter<'_> {
     }
 
     /// Returns a user's subject identifier, or `None` if the user has been erased.
-    fn user(&self, subject: &SubjectId) -> Option<Value> {
+    fn user_subject(&self, subject: &SubjectId) -> Option<Value> {
         let is_known = *subject != personal_data::erased_subject();
         let user = || json!({ "format": "iss_sub", "iss": self.issuer, "sub": subject.as_str() });
         is_known.then(user)
@@ -323,7 +339,7 @@ impl EventConverter<'_> {
     /// Builds a complex subject identifier from the members that are present. If `user` is the only
     /// member, returns it as a simple subject. If there are no members, the subject is the whole
     /// tenant.
-    fn complex<const N: usize>(&self, members: [(&str, Option<Value>); N]) -> Value {
+    fn complex_subject<const N: usize>(&self, members: [(&str, Option<Value>); N]) -> Value {
         let members = members.into_iter().filter_map(|(name, id)| Some((name.to_owned(), id?)));
         let mut members: Map<String, Value> = members.collect();
 
@@ -337,28 +353,32 @@ impl EventConverter<'_> {
         Value::Object(members)
     }
 
-    fn session(&self, session: &SessionId) -> Result<Value, TablesError> {
-        let subject = read::session_subject(self.tables, self.tenant, session)?;
-        let user = subject.and_then(|subject| self.user(&subject));
-        Ok(self.complex([("user", user), ("session", Some(opaque(session.as_str())))]))
+    fn session_subject(&self, session_subject: &SessionId) -> Result<Value, TablesError> {
+        let subject = read::session_subject(self.tables, self.tenant, session_subject)?;
+        let user = subject.and_then(|subject| self.user_subject(&subject));
+        Ok(self
+            .complex_subject([("user", user), ("session", Some(opaque(session_subject.as_str())))]))
     }
 
-    fn family(&self, family: FamilyId) -> Result<Value, TablesError> {
-        let view = none_if_refused(read::past_family(self.tables, self.now, self.tenant, family))?;
-        let user = view.as_ref().and_then(|view| self.user(&view.subject));
+    fn family_subject(&self, family_subject: FamilyId) -> Result<Value, TablesError> {
+        let view =
+            none_if_refused(read::past_family(self.tables, self.now, self.tenant, family_subject))?;
+        let user = view.as_ref().and_then(|view| self.user_subject(&view.subject));
         let client = view.map(|view| opaque(view.client.as_str()));
-        let session = Some(opaque(&family.to_string()));
-        Ok(self.complex([("user", user), ("application", client), ("session", session)]))
+        let session = Some(opaque(&family_subject.to_string()));
+        Ok(self.complex_subject([("user", user), ("application", client), ("session", session)]))
     }
 
     fn suspended_subject(&self, suspended_subject: &Suspendable) -> Result<Value, TablesError> {
         Ok(match suspended_subject {
-            Suspendable::Subject(subject) => self.complex([("user", self.user(subject))]),
-            Suspendable::Client(client) => {
-                self.complex([("application", Some(opaque(client.as_str())))])
+            Suspendable::Subject(subject) => {
+                self.complex_subject([("user", self.user_subject(subject))])
             }
-            Suspendable::Family(family) => self.family(*family)?,
-            Suspendable::Tenant => self.complex([]),
+            Suspendable::Client(client) => {
+                self.complex_subject([("application", Some(opaque(client.as_str())))])
+            }
+            Suspendable::Family(family) => self.family_subject(*family)?,
+            Suspendable::Tenant => self.complex_subject([]),
         })
     }
 
@@ -411,7 +431,7 @@ impl EventConverter<'_> {
 }
 
 /// Returns a human-readable reason for a family's revocation.
-fn reason(cause: RevocationCause) -> &'static str {
+fn describe_cause(cause: RevocationCause) -> &'static str {
     match cause {
         RevocationCause::Reuse => "A used refresh token was presented again.",
         RevocationCause::CodeReplay => "Its authorization code was presented again.",
@@ -427,10 +447,10 @@ fn reason(cause: RevocationCause) -> &'static str {
 /// With `for_client`, which back-channel logout uses, such a change is skipped only if the clients
 /// were notified, too.
 fn new_changes(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
-    let mut is_known = false;
+    let mut skip_next = false;
     entry.changes.iter().filter(move |change| {
-        let is_new = !is_known;
-        is_known = match change {
+        let is_new = !skip_next;
+        skip_next = match change {
             Change::WasOver { clients_know } => *clients_know || !for_client,
             _ => false,
         };

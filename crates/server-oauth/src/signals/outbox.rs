@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::events::{EventConverter, SecurityEvent, UPDATED, VERIFICATION, as_opaque};
+use super::events::{EventConverter, STREAM_UPDATED, SecurityEvent, VERIFICATION, as_opaque};
 use crate::jwt::sign::{self, SigningError};
 use crate::signals::retry_schedule::StreamKey;
 
@@ -50,13 +50,13 @@ const REFUSED_RETRY_WINDOW: DurationMs = DurationMs(FEED_RETENTION.0 - 2 * 60 * 
 #[derive(Debug, Clone)]
 pub(crate) struct PendingEvent {
     pub(crate) position: EventPosition,
-    at: UnixMs,
+    occurred_at: UnixMs,
     content: SecurityEvent,
 }
 
 impl PendingEvent {
     /// Returns the event type without its namespace.
-    pub(crate) fn event(&self) -> &str {
+    pub(crate) fn short_type(&self) -> &str {
         self.content.event.rsplit('/').next().unwrap_or_default()
     }
 
@@ -131,7 +131,7 @@ pub(crate) struct Outbox {
     /// The number of feed entries scanned while no event was pending.
     skipped_entries: usize,
     /// The feed no longer contains the oldest entries that the stream has yet to receive.
-    has_missed: bool,
+    has_missed_events: bool,
 }
 
 impl Outbox {
@@ -143,7 +143,7 @@ impl Outbox {
         tenant: &TenantId,
         id: &StreamId,
         limit: ReadLimit,
-        before: Option<OutboxCursor>,
+        cursor: Option<OutboxCursor>,
     ) -> Result<Option<Self>, TablesError> {
         let found = node.view(|rows, meta| {
             let mut found = stream::load(rows, tenant, id)?;
@@ -154,7 +154,9 @@ impl Outbox {
             }
 
             let has_gap = match &found {
-                Some((_, done)) => stream::has_missed_events(rows, tenant, done, meta.clock)?,
+                Some((_, progress)) => {
+                    stream::has_missed_events(rows, tenant, progress, meta.clock)?
+                }
                 None => false,
             };
             Ok((found, issuer::load(rows, tenant)?, meta.clock, has_gap))
@@ -170,8 +172,8 @@ impl Outbox {
             Delivery::Logout { .. } => ClientId::new(id.as_str()).ok(),
             _ => None,
         };
-        let gets_all = client.is_none() && stored.stream.status == Status::Enabled;
-        let has_missed = gets_all && has_gap;
+        let reports_gaps = client.is_none() && stored.stream.status == Status::Enabled;
+        let has_missed_events = reports_gaps && has_gap;
         let scanned_to = (acknowledged.through, acknowledged.at);
         let mut outbox = Self {
             tenant: tenant.clone(),
@@ -185,22 +187,23 @@ impl Outbox {
             scanned_to,
             entries_read: 0,
             skipped_entries: 0,
-            has_missed,
+            has_missed_events,
         };
 
         // The notice about missed events goes before all other events.
-        if has_missed {
-            let content = SecurityEvent::missed(&outbox.id, tenant, &outbox.stored.stream, now);
+        if has_missed_events {
+            let content =
+                SecurityEvent::for_missed_events(&outbox.id, tenant, &outbox.stored.stream, now);
             outbox.pending.push(PendingEvent {
                 position: outbox.acknowledged.through.next(),
-                at: now,
+                occurred_at: now,
                 content,
             });
         }
 
-        let before = before.unwrap_or_default();
-        if outbox.rescan(node, &before.pending)? {
-            outbox.scanned_to = outbox.scanned_to.max(before.scanned_to);
+        let cursor = cursor.unwrap_or_default();
+        if outbox.rescan(node, &cursor.pending)? {
+            outbox.scanned_to = outbox.scanned_to.max(cursor.scanned_to);
         }
 
         while outbox.pending.len() < max && outbox.entries_read < limit.entries {
@@ -218,7 +221,7 @@ impl Outbox {
     /// since the previous scan.
     fn rescan(&mut self, node: &Node, pending: &[Position]) -> Result<bool, TablesError> {
         for chunk in pending.chunks(SCAN_ENTRIES_MAX) {
-            let found = node.view(|rows, meta| {
+            let command_events = node.view(|rows, meta| {
                 let mut entries = Vec::new();
                 for position in chunk {
                     let before = Position(position.0.saturating_sub(1));
@@ -229,7 +232,7 @@ impl Outbox {
                 events.collect::<Result<Vec<_>, _>>()
             })?;
 
-            if !self.add(found) {
+            if !self.add(command_events) {
                 return Ok(false);
             }
         }
@@ -254,8 +257,8 @@ impl Outbox {
     }
 
     /// Adds the events of several commands. Returns `false` if it had to stop at `pending_max`.
-    fn add(&mut self, found: Vec<CommandEvents>) -> bool {
-        for (position, at, events) in found {
+    fn add(&mut self, command_events: Vec<CommandEvents>) -> bool {
+        for (position, at, events) in command_events {
             for content in events {
                 if self.pending.len() == self.pending_max {
                     return false;
@@ -269,30 +272,31 @@ impl Outbox {
 
     /// Scans the next batch of feed entries. Returns whether more may follow.
     fn scan_next(&mut self, node: &Node) -> Result<bool, TablesError> {
-        let (found, end) = node.view(|rows, meta| {
-            let behind = self.scanned_to.0.last_complete_command();
-            let entries = feed::entries(rows, &self.tenant, behind, SCAN_ENTRIES_MAX)?;
-            let mut found = Vec::new();
-            let mut items = 0;
+        let (command_events, end) = node.view(|rows, meta| {
+            let after_position = self.scanned_to.0.last_complete_command();
+            let entries = feed::entries(rows, &self.tenant, after_position, SCAN_ENTRIES_MAX)?;
+            let mut command_events = Vec::new();
+            let mut event_count = 0;
             for entry in &entries {
-                if items >= SCAN_EVENTS_MAX {
+                if event_count >= SCAN_EVENTS_MAX {
                     break;
                 }
                 let events = self.events(rows, meta.clock, entry)?;
-                items += events.2.len();
-                found.push(events);
+                event_count += events.2.len();
+                command_events.push(events);
             }
 
-            let is_at_end = found.len() == entries.len() && entries.len() < SCAN_ENTRIES_MAX;
+            let is_at_end =
+                command_events.len() == entries.len() && entries.len() < SCAN_ENTRIES_MAX;
             Ok((
-                found,
+                command_events,
                 is_at_end.then_some((EventPosition::last_in_command(meta.position), meta.clock)),
             ))
         })?;
 
-        self.entries_read += found.len();
-        self.skipped_entries += if self.pending.is_empty() { found.len() } else { 0 };
-        if !self.add(found) {
+        self.entries_read += command_events.len();
+        self.skipped_entries += if self.pending.is_empty() { command_events.len() } else { 0 };
+        if !self.add(command_events) {
             return Ok(false);
         }
         self.scanned_to = end.map_or(self.scanned_to, |end| end.max(self.scanned_to));
@@ -300,11 +304,11 @@ impl Outbox {
     }
 
     /// Adds an event, unless the stream doesn't want it or has already received it.
-    fn push(&mut self, position: Position, at: UnixMs, content: SecurityEvent) {
+    fn push(&mut self, position: Position, occurred_at: UnixMs, content: SecurityEvent) {
         let event = EventPosition { position, part: content.part };
         let stream = &self.stored.stream;
         let is_wanted = match &content.target_stream {
-            Some(only) => *only == self.id,
+            Some(target) => *target == self.id,
             None => stream.events.is_empty() || stream.events.contains(&content.event),
         };
 
@@ -312,16 +316,16 @@ impl Outbox {
             return;
         }
         if is_wanted && !self.acknowledged.contains(event) {
-            self.pending.push(PendingEvent { position: event, at, content });
+            self.pending.push(PendingEvent { position: event, occurred_at, content });
         }
-        self.scanned_to = (event, at);
+        self.scanned_to = (event, occurred_at);
     }
 
     /// Returns the events that may be sent now. A stream that is not enabled gets only
     /// `stream-updated`.
     pub(crate) fn due(&self) -> impl Iterator<Item = &PendingEvent> {
         let is_enabled = self.stored.stream.status == Status::Enabled;
-        self.pending.iter().filter(move |item| is_enabled || &*item.content.event == UPDATED)
+        self.pending.iter().filter(move |item| is_enabled || &*item.content.event == STREAM_UPDATED)
     }
 
     /// Returns the pending events that `newer` makes obsolete: earlier `account-disabled` and
@@ -341,27 +345,27 @@ impl Outbox {
 
     /// Returns the progress of the stream after it has received the events in `received`.
     pub(crate) fn progress_after(&self, received: &HashSet<EventPosition>) -> Acknowledged {
-        let first = self.pending.iter().position(|item| !received.contains(&item.position));
-        let (delivered, rest) = self.pending.split_at(first.unwrap_or(self.pending.len()));
+        let first_missing = self.pending.iter().position(|item| !received.contains(&item.position));
+        let (delivered, rest) = self.pending.split_at(first_missing.unwrap_or(self.pending.len()));
         // Advance to just before the first event that was not received. If the notice about missed
         // events is still outstanding, don't advance at all.
         let (through, at) = match rest.first() {
-            _ if self.has_missed && delivered.is_empty() => {
+            _ if self.has_missed_events && delivered.is_empty() => {
                 (self.acknowledged.through, self.acknowledged.at)
             }
-            Some(first) => (first.position.previous(), first.at),
-            None => self
-                .scanned_to
-                .max(delivered.last().map(|last| (last.position, last.at)).unwrap_or_default()),
+            Some(first) => (first.position.previous(), first.occurred_at),
+            None => self.scanned_to.max(
+                delivered.last().map(|last| (last.position, last.occurred_at)).unwrap_or_default(),
+            ),
         };
 
         // Once the notice about missed events is delivered, move the time into the feed's
         // retention. The receiver then gets the retained events instead of the same notice again.
-        let at = match delivered.first().filter(|_| self.has_missed) {
-            Some(missed) => {
+        let at = match delivered.first().filter(|_| self.has_missed_events) {
+            Some(notice) => {
                 let earliest =
-                    missed.at.minus(DurationMs(FEED_RETENTION.0 - GAP_CATCH_UP_WINDOW.0));
-                at.clamp(earliest, missed.at)
+                    notice.occurred_at.minus(DurationMs(FEED_RETENTION.0 - GAP_CATCH_UP_WINDOW.0));
+                at.clamp(earliest, notice.occurred_at)
             }
             None => at.max(self.acknowledged.at),
         };
@@ -377,8 +381,11 @@ impl Outbox {
         // A stream that is paused for longer than the feed's retention misses events. Renewing its
         // progress would hide that gap.
         let is_enabled = self.stored.stream.status == Status::Enabled;
-        let has_all = is_enabled || feed::reaches_back_to(self.acknowledged.at, self.scanned_to.1);
-        (is_old || self.skipped_entries > SKIPPED_ENTRIES_MAX) && has_all && !self.has_missed
+        let has_no_gap =
+            is_enabled || feed::reaches_back_to(self.acknowledged.at, self.scanned_to.1);
+        (is_old || self.skipped_entries > SKIPPED_ENTRIES_MAX)
+            && has_no_gap
+            && !self.has_missed_events
     }
 
     /// Returns how many more events can be acknowledged out of order.
@@ -396,13 +403,13 @@ impl Outbox {
     pub(crate) fn is_last_attempt(&self, item: &PendingEvent, now: UnixMs) -> bool {
         let accepts_others =
             self.acknowledged.ahead.last().is_some_and(|last| *last > item.position);
-        self.is_full() || (accepts_others && now.since(item.at) > REFUSED_RETRY_WINDOW)
+        self.is_full() || (accepts_others && now.since(item.occurred_at) > REFUSED_RETRY_WINDOW)
     }
 
     /// Returns the time of the oldest undelivered event.
     pub(crate) fn behind_since(&self) -> Option<UnixMs> {
         let first = self.pending.first()?;
-        Some(if self.has_missed { self.acknowledged.at } else { first.at })
+        Some(if self.has_missed_events { self.acknowledged.at } else { first.occurred_at })
     }
 
     /// Returns the cursor from which the next scan resumes.
@@ -430,9 +437,9 @@ impl Outbox {
         progress: Acknowledged,
         deadline: Instant,
     ) -> Result<(), Failure> {
-        let is_known =
+        let is_already_stored =
             (progress.through, progress.at) <= (self.acknowledged.through, self.acknowledged.at);
-        if is_known && progress.ahead.is_empty() {
+        if is_already_stored && progress.ahead.is_empty() {
             return Ok(());
         }
 
@@ -461,8 +468,12 @@ impl Outbox {
     }
 
     /// Signs the event as a security event token (RFC 8417) or a logout token.
-    pub(crate) fn token(&self, item: &PendingEvent, now: UnixMs) -> Result<String, SigningError> {
-        let PendingEvent { content, at, position } = item;
+    pub(crate) fn sign_token(
+        &self,
+        item: &PendingEvent,
+        now: UnixMs,
+    ) -> Result<String, SigningError> {
+        let PendingEvent { content, occurred_at, position } = item;
         let issued_s = now.0 / 1_000;
         let mut claims = json!({
             "iss": &*self.issuer.url,
@@ -490,7 +501,7 @@ impl Outbox {
             }
 
             claims["events"][&*content.event] = Value::Object(fields);
-            claims["toe"] = (at.0 / 1_000).into();
+            claims["toe"] = (occurred_at.0 / 1_000).into();
             claims["sub_id"] = subject;
             if &*content.event != VERIFICATION {
                 claims["txn"] = position.position.to_string().into();
@@ -511,7 +522,7 @@ mod tests {
 
     /// Builds an outbox that is acknowledged through position 5 at hour 1, and scanned through
     /// position 9 at hour 100. `next` lists the pending events with their times in hours.
-    fn outbox(has_missed: bool, next: &[(EventPosition, u64)]) -> Outbox {
+    fn outbox(has_missed_events: bool, next: &[(EventPosition, u64)]) -> Outbox {
         let id = StreamId::new("rp").expect("the id is valid");
         let tenant = TenantId::new("acme").expect("the id is valid");
         let empty = || "".into();
@@ -529,8 +540,8 @@ mod tests {
         };
         let item = |(position, hours): &(EventPosition, u64)| PendingEvent {
             position: *position,
-            at: UnixMs(hours * HOUR),
-            content: SecurityEvent::missed(&id, &tenant, &stream, UnixMs(0)),
+            occurred_at: UnixMs(hours * HOUR),
+            content: SecurityEvent::for_missed_events(&id, &tenant, &stream, UnixMs(0)),
         };
         let through = EventPosition::last_in_command(Position(5));
         Outbox {
@@ -543,7 +554,7 @@ mod tests {
             scanned_to: (EventPosition::last_in_command(Position(9)), UnixMs(100 * HOUR)),
             entries_read: 0,
             skipped_entries: 0,
-            has_missed,
+            has_missed_events,
             tenant,
             id,
         }
@@ -624,7 +635,7 @@ mod tests {
         let outbox = outbox(true, &[(missed, 100), (event(6, 3), 70)]);
         let content = &outbox.pending[0].content;
         assert_eq!(
-            (outbox.pending[0].event(), &content.subject["tenant"]["id"]),
+            (outbox.pending[0].short_type(), &content.subject["tenant"]["id"]),
             ("session-revoked", &json!("acme"))
         );
 

@@ -145,17 +145,17 @@ struct ReceiverHealth {
     /// The total number of accepted events.
     accepted_count: u64,
     /// The event that failed most recently. It is retried once before it is postponed.
-    failed: Option<EventPosition>,
+    last_failed_event: Option<EventPosition>,
     /// The number of events postponed since the last success.
     consecutive_failures: usize,
     /// The users that the events counted in `consecutive_failures` are about.
     failed_users: HashSet<String>,
     /// The number of trial deliveries since the receiver went down. Each sends a single event to
     /// test whether it has recovered.
-    probes: usize,
+    trial_count: usize,
     /// The slow calls that run in the background, by event. Each value holds the event's user, and
     /// `accepted_count` at the start of the call.
-    slow: HashMap<EventPosition, (String, u64)>,
+    slow_calls: HashMap<EventPosition, (String, u64)>,
     /// The tasks that run the slow calls.
     calls: JoinSet<LateResponse>,
     /// Responses to slow calls that have not been handled yet.
@@ -185,9 +185,9 @@ impl From<String> for Backoff {
 #[derive(Default)]
 struct RoundResult {
     /// The number of events that were accepted, or dropped after their last attempt.
-    received: usize,
+    settled_count: usize,
     /// Why the round ended early.
-    failed: Option<Backoff>,
+    failure: Option<Backoff>,
     /// The stream is paused or disabled.
     is_paused: bool,
 }
@@ -203,7 +203,7 @@ impl Drop for Worker {
 
 impl ReceiverHealth {
     fn is_failing(&self) -> bool {
-        self.failed.is_some() || self.consecutive_failures > 0
+        self.last_failed_event.is_some() || self.consecutive_failures > 0
     }
 
     /// Returns whether the receiver appears to accept no events at all.
@@ -215,20 +215,21 @@ impl ReceiverHealth {
     fn accept(&mut self, event: EventPosition) {
         self.accepted.insert(event);
         self.accepted_count += 1;
-        self.failed = None;
+        self.last_failed_event = None;
         self.consecutive_failures = 0;
-        self.probes = 0;
+        self.trial_count = 0;
         self.failed_users.clear();
     }
 
     /// Picks at most one event to test whether a receiver that is down has recovered. Every other
     /// trial uses the oldest event. The trials in between cycle through all events, because the
     /// receiver may refuse only some of them. Picks nothing while a slow call is running.
-    fn probe<'o>(&mut self, ready: &[&'o PendingEvent]) -> Vec<&'o PendingEvent> {
-        self.probes += 1;
-        let nth = if self.probes % 2 == 1 { 0 } else { self.probes / 2 % ready.len().max(1) };
-        let is_free = self.slow.is_empty();
-        ready.get(nth).filter(|_| is_free).copied().into_iter().collect()
+    fn pick_trial_event<'o>(&mut self, ready: &[&'o PendingEvent]) -> Vec<&'o PendingEvent> {
+        self.trial_count += 1;
+        let nth =
+            if self.trial_count % 2 == 1 { 0 } else { self.trial_count / 2 % ready.len().max(1) };
+        let has_no_slow_calls = self.slow_calls.is_empty();
+        ready.get(nth).filter(|_| has_no_slow_calls).copied().into_iter().collect()
     }
 
     /// Waits until `deadline`. With `wake_early`, also returns when there is new work.
@@ -270,13 +271,15 @@ impl PushDelivery {
                 workers.clear();
                 this.transmitter.retries.prune(&[], node);
             } else if let Ok(streams) = this.push_streams() {
-                workers.retain(|name, worker| streams.contains(name) && !worker.0.is_finished());
+                workers.retain(|stream_key, worker| {
+                    streams.contains(stream_key) && !worker.0.is_finished()
+                });
                 this.transmitter.retries.prune(&streams, node);
-                for name in streams {
-                    workers.entry(name).or_insert_with_key(|name| {
+                for stream_key in streams {
+                    workers.entry(stream_key).or_insert_with_key(|stream_key| {
                         let this = Arc::clone(&this);
-                        let name = name.clone();
-                        Worker(tokio::spawn(async move { this.serve(&name).await }))
+                        let stream_key = stream_key.clone();
+                        Worker(tokio::spawn(async move { this.serve(&stream_key).await }))
                     });
                 }
             }
@@ -302,8 +305,8 @@ impl PushDelivery {
 
     /// Runs the worker of one stream: sends the due events, then waits for a backoff, a retry or
     /// new events.
-    async fn serve(&self, name: &StreamKey) {
-        let (tenant, id, _) = name;
+    async fn serve(&self, stream_key: &StreamKey) {
+        let (tenant, id, _) = stream_key;
         let Ok(feed) = self.transmitter.services.feed(tenant) else { return };
         let mut wakes = feed.subscribe();
         let mut backoff = INITIAL_BACKOFF;
@@ -311,17 +314,17 @@ impl PushDelivery {
 
         loop {
             wakes.borrow_and_update();
-            let round = self.send_due(name, &mut health).await;
+            let round = self.send_due(stream_key, &mut health).await;
             let round = round.unwrap_or_else(|reason| RoundResult {
-                failed: Some(reason.into()),
+                failure: Some(reason.into()),
                 ..RoundResult::default()
             });
-            if round.received > 0 {
+            if round.settled_count > 0 {
                 backoff = INITIAL_BACKOFF;
             }
 
             let now = Instant::now();
-            let (deadline, wake_early) = match round.failed {
+            let (deadline, wake_early) = match round.failure {
                 Some(Backoff { reason, retry_after }) => {
                     warn!(%tenant, stream = %id, why = reason, "an event could not be delivered to \
                                                        a receiver, and will be resent");
@@ -331,13 +334,13 @@ impl PushDelivery {
                     backoff = (backoff * 2).min(BACKOFF_MAX);
                     (deadline, false)
                 }
-                None if round.received > 0 => continue,
+                None if round.settled_count > 0 => continue,
                 None if round.is_paused => (now + PAUSED_POLL_INTERVAL, false),
                 None => {
                     let retry_at = self
                         .transmitter
                         .retries
-                        .with_receiver(name, |refused| refused.next_retry());
+                        .with_receiver(stream_key, |refused| refused.next_retry());
                     // Wait at least `INITIAL_BACKOFF`. A retry may be due but blocked by a slow
                     // call about the same user, which would cause a busy loop.
                     (
@@ -356,22 +359,22 @@ impl PushDelivery {
     /// Sends the events that are due.
     async fn send_due(
         &self,
-        name: &StreamKey,
+        stream_key: &StreamKey,
         health: &mut ReceiverHealth,
     ) -> Result<RoundResult, String> {
-        let (tenant, id, version) = name;
+        let (tenant, id, version) = stream_key;
         let retries = &self.transmitter.retries;
         let node = &self.transmitter.services.node;
 
-        let caught_up = catch_up(node, Instant::now() + CLUSTER_TIMEOUT).await;
-        let began = caught_up.map_err(|failure| failure.message.into_owned())?;
-        let since = Instant::now();
+        let barrier_result = catch_up(node, Instant::now() + CLUSTER_TIMEOUT).await;
+        let barrier_time = barrier_result.map_err(|failure| failure.message.into_owned())?;
+        let barrier_instant = Instant::now();
         // Estimates the cluster's current time without another read barrier.
-        let now = || began.plus(DurationMs(since.elapsed().as_millis() as u64));
+        let now = || barrier_time.plus(DurationMs(barrier_instant.elapsed().as_millis() as u64));
 
-        let postponed = retries.with_receiver(name, |refused| refused.count());
+        let refused_count = retries.with_receiver(stream_key, |refused| refused.count());
         let limit = ReadLimit {
-            refused: postponed + health.slow.len(),
+            refused: refused_count + health.slow_calls.len(),
             ..ReadLimit::items(EVENTS_PER_SCAN)
         };
         let outbox = Outbox::read(node, tenant, id, limit, health.cursor.take()).await;
@@ -390,7 +393,8 @@ impl PushDelivery {
         // lists only its oldest event.
         if !outbox.is_full() {
             let due: HashSet<EventPosition> = outbox.due().map(|item| item.position).collect();
-            retries.with_receiver(name, |refused| refused.retain(|event| due.contains(&event)));
+            retries
+                .with_receiver(stream_key, |refused| refused.retain(|event| due.contains(&event)));
         }
 
         if outbox.needs_renewal() || !health.accepted.is_empty() {
@@ -402,14 +406,14 @@ impl PushDelivery {
             health.late.extend(late.ok());
         }
         for LateResponse { event, response } in std::mem::take(&mut health.late) {
-            let slow_call = health.slow.remove(&event);
+            let slow_call = health.slow_calls.remove(&event);
             let Some(item) = outbox.find(event) else { continue };
             // If the receiver accepted other events during the call, a failure is specific to this
             // event.
             let fails_alone = slow_call.is_some_and(|(_, count)| count < health.accepted_count);
             match self.handle_response(&outbox, item, now(), response, fails_alone, health) {
-                Ok(is_done) => round.received += usize::from(is_done),
-                Err(backoff) => round.failed = Some(backoff),
+                Ok(is_settled) => round.settled_count += usize::from(is_settled),
+                Err(backoff) => round.failure = Some(backoff),
             }
         }
 
@@ -420,18 +424,18 @@ impl PushDelivery {
 
         // Send new events before retries. A failing receiver may get only one call per minute, and
         // the hourly retries of many refused events could use up all of those calls.
-        let (retried, new): (Vec<_>, Vec<_>) = outbox
-            .due()
-            .partition(|item| retries.with_receiver(name, |refused| refused.has(item.position)));
+        let (retried, new): (Vec<_>, Vec<_>) = outbox.due().partition(|item| {
+            retries.with_receiver(stream_key, |refused| refused.has(item.position))
+        });
         let mut queue: Vec<&PendingEvent> = new.into_iter().chain(retried).collect();
         if health.is_down() {
             queue.retain(|item| self.is_ready(&outbox, item, health));
-            queue = health.probe(&queue);
+            queue = health.pick_trial_event(&queue);
         }
 
         let mut stored_count = 0;
         for item in queue {
-            if round.failed.is_some() || health.accepted.len() >= outbox.capacity().max(1) {
+            if round.failure.is_some() || health.accepted.len() >= outbox.capacity().max(1) {
                 // Stop after a failure, or when no more acknowledgements could be stored. In the
                 // latter case, the next scan starts immediately.
                 break;
@@ -439,25 +443,25 @@ impl PushDelivery {
             if !self.is_ready(&outbox, item, health) {
                 continue;
             }
-            if health.slow.len() >= SLOW_CALLS_PER_RECEIVER_MAX {
+            if health.slow_calls.len() >= SLOW_CALLS_PER_RECEIVER_MAX {
                 // The next scan starts when a background call completes.
                 break;
             }
 
-            let response = self.call(&outbox, item, now(), health).await?;
+            let response = self.send_event(&outbox, item, now(), health).await?;
             let Some(response) = response else { continue };
             match self.handle_response(&outbox, item, now(), response, false, health) {
-                Ok(is_done) => round.received += usize::from(is_done),
-                Err(backoff) => round.failed = Some(backoff),
+                Ok(is_settled) => round.settled_count += usize::from(is_settled),
+                Err(backoff) => round.failure = Some(backoff),
             }
 
-            if round.received - stored_count >= batch_size {
+            if round.settled_count - stored_count >= batch_size {
                 self.store_progress(&outbox, health).await?;
-                stored_count = round.received;
+                stored_count = round.settled_count;
             }
         }
 
-        if round.received > stored_count {
+        if round.settled_count > stored_count {
             self.store_progress(&outbox, health).await?;
         }
         Ok(round)
@@ -478,12 +482,12 @@ impl PushDelivery {
     /// order.
     fn is_ready(&self, outbox: &Outbox, item: &PendingEvent, health: &ReceiverHealth) -> bool {
         let retries = &self.transmitter.retries;
-        let waits = retries
+        let is_backing_off = retries
             .with_receiver(&outbox.stream_key(), |refused| refused.is_backing_off(item.position));
         let user = item.subject_key();
         !health.accepted.contains(&item.position)
-            && (!waits || outbox.is_full())
-            && health.slow.values().all(|(other, _)| *other != user)
+            && (!is_backing_off || outbox.is_full())
+            && health.slow_calls.values().all(|(other, _)| *other != user)
     }
 
     /// Returns whether the stream is unchanged since `outbox` was read, and its owner still has
@@ -492,7 +496,7 @@ impl PushDelivery {
     fn is_current(&self, outbox: &Outbox) -> Result<bool, TablesError> {
         let Outbox { tenant, id, stored, .. } = outbox;
         self.transmitter.services.node.view(|rows, _| {
-            let version = stream::load(rows, tenant, id)?.map(|(now, _)| now.version);
+            let version = stream::load(rows, tenant, id)?.map(|(latest, _)| latest.version);
             Ok(version == Some(stored.version)
                 && !has_owner_lost_access(rows, tenant, id, &stored.stream)?)
         })
@@ -500,7 +504,7 @@ impl PushDelivery {
 
     /// Sends one event. Returns `None` if the call continues in the background, or if the event
     /// must no longer be sent.
-    async fn call(
+    async fn send_event(
         &self,
         outbox: &Outbox,
         item: &PendingEvent,
@@ -518,7 +522,7 @@ impl PushDelivery {
             return Ok(None);
         }
 
-        let token = outbox.token(item, now).map_err(|error| error.to_string())?;
+        let token = outbox.sign_token(item, now).map_err(|error| error.to_string())?;
         let message = match &outbox.stored.stream.delivery {
             Delivery::Logout { .. } => {
                 let content_type = "application/x-www-form-urlencoded";
@@ -536,8 +540,11 @@ impl PushDelivery {
         let transmitter = Arc::clone(&self.transmitter);
         let url = url.to_owned();
         let mut call = Box::pin(async move { transmitter.http_client.post(&url, &message).await });
-        let threshold =
-            if health.slow.is_empty() { SLOW_CALL_THRESHOLD } else { REPEATED_SLOW_CALL_THRESHOLD };
+        let threshold = if health.slow_calls.is_empty() {
+            SLOW_CALL_THRESHOLD
+        } else {
+            REPEATED_SLOW_CALL_THRESHOLD
+        };
         if let Ok(response) = timeout(threshold, &mut call).await {
             return Ok(Some(response));
         }
@@ -548,7 +555,7 @@ impl PushDelivery {
         drop((host_permit, global_permit));
 
         let event = item.position;
-        health.slow.insert(event, (item.subject_key(), health.accepted_count));
+        health.slow_calls.insert(event, (item.subject_key(), health.accepted_count));
         health.calls.spawn(async move {
             let response = call.await;
             drop(slow_permit);
@@ -571,12 +578,12 @@ impl PushDelivery {
         fails_alone: bool,
         health: &mut ReceiverHealth,
     ) -> Result<bool, Backoff> {
-        let name = outbox.stream_key();
+        let stream_key = outbox.stream_key();
         let retries = &self.transmitter.retries;
         let (status, message, retry_after) = match response {
             Ok(HttpResponse { status, .. }) if status.is_success() => {
                 self.transmitter.services.metrics.signals.add("told");
-                retries.with_receiver(&name, |refused| {
+                retries.with_receiver(&stream_key, |refused| {
                     refused.is_blocked = false;
                     refused.forget(item.position);
                     for event in outbox.superseded_by(item) {
@@ -598,21 +605,23 @@ impl PushDelivery {
 
         // Decide whether the failure is specific to this event. If not, all events back off.
         let is_refused = status.is_some_and(|status| !is_unavailable(status));
-        let is_repeated = health.failed.replace(item.position) == Some(item.position);
+        let is_repeated = health.last_failed_event.replace(item.position) == Some(item.position);
         let is_down = health.is_down() || outbox.is_full();
-        let is_known = retries.with_receiver(&name, |refused| refused.has(item.position));
-        let is_postponed = is_refused || fails_alone || is_known || (is_repeated && !is_down);
-        if !is_postponed || status.is_some_and(refuses_sender) {
-            retries.with_receiver(&name, |refused| {
+        let was_postponed =
+            retries.with_receiver(&stream_key, |refused| refused.has(item.position));
+        let should_postpone =
+            is_refused || fails_alone || was_postponed || (is_repeated && !is_down);
+        if !should_postpone || status.is_some_and(refuses_sender) {
+            retries.with_receiver(&stream_key, |refused| {
                 refused.is_blocked = true;
-                refused.record_failure(outbox.jti(item.position), item.event(), &message, now);
+                refused.record_failure(outbox.jti(item.position), item.short_type(), &message, now);
             });
             return Err(Backoff { reason: message, retry_after });
         }
 
         // Postpone only this event, so that later events can be sent.
-        health.failed = None;
-        if !is_known {
+        health.last_failed_event = None;
+        if !was_postponed {
             health.consecutive_failures += 1;
             health.failed_users.insert(item.subject_key());
         }
@@ -627,7 +636,7 @@ impl PushDelivery {
         }
 
         let all_wait = health.is_down();
-        retries.with_receiver(&name, |refused| refused.is_blocked = all_wait);
+        retries.with_receiver(&stream_key, |refused| refused.is_blocked = all_wait);
         if all_wait {
             let reason = format!("it accepts no event, the last failed with {}", cause.message);
             Err(Backoff { reason, retry_after })

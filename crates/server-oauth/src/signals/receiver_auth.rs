@@ -87,7 +87,7 @@ impl Credentials {
         services: &Services,
         receiver: &ReceiverIdentity,
         tenant: &TenantId,
-        counting: LimitPolicy,
+        limit_policy: LimitPolicy,
         deadline: Instant,
     ) -> Result<Permit, Failure> {
         let access = &services.access;
@@ -99,7 +99,7 @@ impl Credentials {
                 ClientRight::ReadStreams
             };
             let action =
-                Action::method(method).with_client_right(right).with_limit_policy(counting);
+                Action::method(method).with_client_right(right).with_limit_policy(limit_policy);
             let action = action.audited_as(self.changes_streams.then_some("ChangeStream"));
             services.admission.admit_after_catch_up(caller, Some(tenant), action, deadline)
         };
@@ -154,7 +154,7 @@ async fn verify_access_token(
     let claims = Claims(claims);
 
     let node = &transmitter.services.node;
-    let clock = cluster_time(node, deadline).await?;
+    let now = cluster_time(node, deadline).await?;
     let access = claims.to_access_claims().map_err(|malformed| {
         let message = format!("the access token can't be checked for revocations: {malformed}");
         unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, message)
@@ -164,7 +164,7 @@ async fn verify_access_token(
         return Err(unauthenticated("this is not an access token with a client_id"));
     };
 
-    let is_current = claims.is_current_at(clock) && claims.was_issued_by(clock);
+    let is_current = claims.is_current_at(now) && claims.was_issued_by(now);
     if !is_current || !matches!(claims.seconds("exp"), Ok(Some(_))) {
         return Err(unauthenticated("the access token has expired, or is not valid yet"));
     }

@@ -11,7 +11,7 @@ use super::Transmitter;
 use super::outbox::{Outbox, PendingEvent};
 
 /// The standard error codes with which a receiver refuses an event (RFC 8935 §2.4).
-const CODES: [&str; 6] = [
+const ERROR_CODES: [&str; 6] = [
     "invalid_request",
     "invalid_key",
     "invalid_issuer",
@@ -34,7 +34,7 @@ impl RefusalCause {
     /// Parses an error that a receiver has reported: `{"err":"invalid_key","description":"…"}`.
     pub(crate) fn from_report(error: &Value) -> Self {
         let field = |name| error.get(name).and_then(Value::as_str).unwrap_or_default();
-        let code = CODES.into_iter().find(|code| *code == field("err")).unwrap_or("other");
+        let code = ERROR_CODES.into_iter().find(|code| *code == field("err")).unwrap_or("other");
         let message = format!("{} {}", field("err"), field("description"));
         let message = redact_text(&message.trim().replace(char::is_control, " "), &[]);
         Self { code: code.to_owned(), message, is_refused: true }
@@ -50,7 +50,7 @@ pub(crate) fn record_refusal(
     now: UnixMs,
     cause: &RefusalCause,
 ) -> bool {
-    let name = outbox.stream_key();
+    let stream_key = outbox.stream_key();
     let position = item.position;
 
     // If the outbox is full, drop the event only after a real refusal, not because the receiver is
@@ -61,24 +61,24 @@ pub(crate) fn record_refusal(
     // Limit the refused events of a polling receiver. If it refuses everything, a whole day of
     // events would otherwise accumulate in memory.
     let is_polled = outbox.stored.stream.delivery.url().is_none();
-    let refused = transmitter.retries.with_receiver(&name, |refused| refused.count());
+    let refused = transmitter.retries.with_receiver(&stream_key, |refused| refused.count());
     let is_last_attempt = is_last_attempt || (is_polled && refused >= ACKNOWLEDGED_AHEAD_MAX);
 
-    let is_new = transmitter.retries.with_receiver(&name, |refused| {
-        let is_new = !refused.has(position);
+    let is_first_failure = transmitter.retries.with_receiver(&stream_key, |refused| {
+        let is_first_failure = !refused.has(position);
         refused.is_polled = is_polled;
-        refused.record_failure(outbox.jti(position), item.event(), &cause.message, now);
+        refused.record_failure(outbox.jti(position), item.short_type(), &cause.message, now);
         if is_last_attempt {
             refused.forget(position);
         } else {
             refused.postpone(position, cause.is_refused);
         }
-        is_new
+        is_first_failure
     });
 
-    let (tenant, stream, _) = &name;
+    let (tenant, stream, _) = &stream_key;
     let jti = outbox.jti(position);
-    let event = item.event();
+    let event = item.short_type();
     let message = &*cause.message;
     warn!(
         %tenant, %stream, jti, event, why = message, is_last = is_last_attempt,
@@ -87,7 +87,7 @@ pub(crate) fn record_refusal(
     transmitter.services.metrics.signals.add("refused");
     transmitter.services.metrics.signals_refused.add(&cause.code);
 
-    if is_new || is_last_attempt {
+    if is_first_failure || is_last_attempt {
         let owner = Some(&outbox.stored.stream.owner).filter(|owner| !owner.is_empty());
         let actor = Actor { name: owner.cloned(), ..Actor::default() };
         let details = json!({ "stream": stream.as_str(), "jti": jti, "event": event });

@@ -151,14 +151,14 @@ impl Retries {
     /// problem remains.
     pub(crate) fn with_receiver<T>(
         &self,
-        name: &StreamKey,
+        stream_key: &StreamKey,
         work: impl FnOnce(&mut RefusedEvents) -> T,
     ) -> T {
-        let mut all = self.0.lock();
-        let mut refused = all.remove(name).unwrap_or_default();
+        let mut by_stream = self.0.lock();
+        let mut refused = by_stream.remove(stream_key).unwrap_or_default();
         let result = work(&mut refused);
         if !refused.is_resolved() {
-            all.insert(name.clone(), refused);
+            by_stream.insert(stream_key.clone(), refused);
         }
         result
     }
@@ -167,27 +167,29 @@ impl Retries {
     /// polling receivers have acknowledged at other nodes.
     pub(crate) fn prune(&self, push_streams: &[StreamKey], node: &Node) {
         let polled: Vec<StreamKey> = {
-            let mut all = self.0.lock();
-            all.retain(|name, refused| refused.is_polled || push_streams.contains(name));
-            let polled = all.iter().filter(|(_, refused)| refused.is_polled);
-            polled.map(|(name, _)| name.clone()).collect()
+            let mut by_stream = self.0.lock();
+            by_stream.retain(|stream_key, refused| {
+                refused.is_polled || push_streams.contains(stream_key)
+            });
+            let polled = by_stream.iter().filter(|(_, refused)| refused.is_polled);
+            polled.map(|(stream_key, _)| stream_key.clone()).collect()
         };
 
-        for name in polled {
-            let (tenant, id, version) = &name;
+        for stream_key in polled {
+            let (tenant, id, version) = &stream_key;
             let Ok(stored) = node.view(|rows, _| stream::load(rows, tenant, id)) else { continue };
             let stored = stored.filter(|(stored, _)| stored.version == *version);
             let is_pending = |position| {
                 stored.as_ref().is_some_and(|(_, accepted)| !accepted.contains(position))
             };
-            self.with_receiver(&name, |refused| refused.retain(is_pending));
+            self.with_receiver(&stream_key, |refused| refused.retain(is_pending));
         }
     }
 
     /// Returns the delivery problems that this node reports to the other members.
     pub(crate) fn report(&self) -> Report {
-        let all = self.0.lock();
-        let receivers = all.iter().filter_map(|((tenant, stream, _), refused)| {
+        let by_stream = self.0.lock();
+        let receivers = by_stream.iter().filter_map(|((tenant, stream, _), refused)| {
             let (problem, _) = refused.problem()?;
             let tenant = tenant.to_string();
             let stream = stream.to_string();
@@ -198,21 +200,21 @@ impl Retries {
 
     /// Returns a health problem if delivery to a receiver keeps failing.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
-        let all = self.0.lock();
-        let lasting = all.iter().filter_map(|(name, refused)| {
+        let by_stream = self.0.lock();
+        let persistent = by_stream.iter().filter_map(|(stream_key, refused)| {
             let (problem, since) = refused.problem()?;
-            (since.elapsed() > PROBLEM_REPORT_DELAY).then_some((name, problem))
+            (since.elapsed() > PROBLEM_REPORT_DELAY).then_some((stream_key, problem))
         });
-        let mut lasting: Vec<_> = lasting.collect();
-        lasting.sort_unstable_by_key(|(name, _)| *name);
-        let ((tenant, stream, _), problem) = lasting.first()?;
+        let mut persistent: Vec<_> = persistent.collect();
+        persistent.sort_unstable_by_key(|(stream_key, _)| *stream_key);
+        let ((tenant, stream, _), problem) = persistent.first()?;
 
         let summary = match (problem.all_wait, problem.refused) {
             (true, _) => "gets no events".to_owned(),
             (false, 1) => "refuses an event".to_owned(),
             (false, count) => format!("refuses {count} events"),
         };
-        let others = match lasting.len() {
+        let others = match persistent.len() {
             1 => String::new(),
             count => format!(", and {} others have problems, too", count - 1),
         };

@@ -44,7 +44,7 @@ const LIFETIME_TTLS: u64 = 5;
 /// This node's cache of status lists.
 pub(crate) struct StatusLists {
     /// Each list with the time of its last request.
-    lists: Mutex<HashMap<(TenantId, u64), (Slot, Instant)>>,
+    lists: Mutex<HashMap<(TenantId, u64), (CacheSlot, Instant)>>,
     /// Allows one build at a time of a lost list, that is, a list none of whose tokens the cluster
     /// knows any more. Lost lists are not cached.
     lost_list_permit: Semaphore,
@@ -53,7 +53,7 @@ pub(crate) struct StatusLists {
 }
 
 /// The cache entry of one list. Its lock is held while the list is built.
-type Slot = Arc<tokio::sync::Mutex<Option<CachedList>>>;
+type CacheSlot = Arc<tokio::sync::Mutex<Option<CachedList>>>;
 
 /// The most recent build of a list.
 struct CachedList {
@@ -109,7 +109,7 @@ impl StatusLists {
         let mut permit = None;
         let slot = if indexes.has_lost(number) {
             permit = self.lost_list_permit.acquire().await.ok();
-            Slot::default()
+            CacheSlot::default()
         } else {
             self.slot(tenant, number)
         };
@@ -119,7 +119,7 @@ impl StatusLists {
         let tenant = tenant.clone();
         // Build in a separate task, which continues if this request is cancelled. Other callers may
         // be waiting for the same list, and the next build reuses the checks of this one.
-        let build = tokio::spawn(async move {
+        let build_task = tokio::spawn(async move {
             // Callers that arrive meanwhile wait here, and get the same list.
             let mut cached = slot.lock().await;
             let is_fresh = |cached: &&CachedList| cached.built_at.elapsed() < REBUILD_INTERVAL;
@@ -129,10 +129,10 @@ impl StatusLists {
 
             let built_at = Instant::now();
             let now = catch_up(&services.node, deadline).await?;
-            let before = cached.take().map(|cached| (cached.list, cached.signed));
+            let previous = cached.take().map(|cached| (cached.list, cached.signed));
             let node = services.node.clone();
             let task_tenant = tenant.clone();
-            let build = move || build_list(&node, &task_tenant, number, before, now, ttl_s);
+            let build = move || build_list(&node, &task_tenant, number, previous, now, ttl_s);
             let Some((list, signed)) = services.threads.run(&tenant, build).await?? else {
                 return Ok(None);
             };
@@ -141,7 +141,7 @@ impl StatusLists {
             Ok::<_, Failure>(Some(signed))
         });
 
-        let signed = build.await.map_err(|error| not_created(&error))??;
+        let signed = build_task.await.map_err(|error| not_created(&error))??;
         drop(permit);
         let max_age_s = cache_ttl_s(ttl_s);
         Ok(signed.map(|SignedList { token, gzipped, .. }| StatusListResponse {
@@ -152,7 +152,7 @@ impl StatusLists {
     }
 
     /// Returns a list's cache slot, creating it if needed. Also evicts expired and excess lists.
-    fn slot(&self, tenant: &TenantId, number: u64) -> Slot {
+    fn slot(&self, tenant: &TenantId, number: u64) -> CacheSlot {
         let mut lists = self.lists.lock();
         let now = Instant::now();
         let key = (tenant.clone(), number);
@@ -169,7 +169,7 @@ impl StatusLists {
             oldest.map(|key| lists.remove(&key));
         }
 
-        let (slot, requested_at) = lists.entry(key).or_insert_with(|| (Slot::default(), now));
+        let (slot, requested_at) = lists.entry(key).or_insert_with(|| (CacheSlot::default(), now));
         *requested_at = now;
         Arc::clone(slot)
     }
@@ -185,7 +185,7 @@ fn build_list(
     node: &Node,
     tenant: &TenantId,
     number: u64,
-    before: Option<(StatusList, SignedList)>,
+    previous: Option<(StatusList, SignedList)>,
     now: UnixMs,
     ttl_s: u64,
 ) -> Result<Option<(StatusList, SignedList)>, Failure> {
@@ -194,18 +194,18 @@ fn build_list(
     })?;
     let Some(stored) = stored else { return Ok(None) };
 
-    let (list, signed) = before.unzip();
+    let (list, signed) = previous.unzip();
     let mut list = list.unwrap_or_else(|| StatusList::new(number));
     // Update the bits in short steps, until the list is complete.
     while !read_state(node, |rows, meta| list.update_step(rows, meta, tenant, TOKENS_PER_SCAN))? {}
 
     // Reuse the signed token of an unchanged list for half of its TTL (500 ms per second of TTL).
     // Its ETag then stays the same, and clients need not download it again.
-    let is_same = |signed: &SignedList| {
+    let is_reusable = |signed: &SignedList| {
         let inputs = (signed.changes, &signed.issuer);
         inputs == (list.changes(), &stored.issuer) && now.since(signed.issued_at).0 < ttl_s * 500
     };
-    if let Some(signed) = signed.filter(is_same) {
+    if let Some(signed) = signed.filter(is_reusable) {
         return Ok(Some((list, signed)));
     }
 

@@ -83,7 +83,7 @@ pub(crate) struct Delivery {
 /// The queue of messages that have yet to be sent to one connection.
 pub(crate) struct Mailbox {
     pub(crate) tenant: TenantId,
-    pub(super) number: u64,
+    pub(super) connection_id: u64,
     /// The queued messages, or the reason why the connection must be closed.
     queue: Mutex<Result<VecDeque<Delivery>, &'static str>>,
     backlog: Backlog,
@@ -91,10 +91,10 @@ pub(crate) struct Mailbox {
 }
 
 impl Mailbox {
-    pub(super) fn new(tenant: TenantId, number: u64) -> Self {
+    pub(super) fn new(tenant: TenantId, connection_id: u64) -> Self {
         let backlog = Backlog::default();
         let changed = Notify::new();
-        Self { tenant, number, queue: Mutex::new(Ok(VecDeque::new())), backlog, changed }
+        Self { tenant, connection_id, queue: Mutex::new(Ok(VecDeque::new())), backlog, changed }
     }
 
     pub(super) fn bytes(&self) -> usize {

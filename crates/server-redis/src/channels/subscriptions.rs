@@ -15,7 +15,7 @@ use super::mailbox::{Backlog, Mailbox, QueuedMessage};
 const PATTERNS_MAX: usize = 1_000;
 const PATTERN_BYTES_MAX: usize = 1_024;
 /// The minimum work budget for matching one pattern against one message.
-const PATTERN_WORK: Work = Work::pattern(3 * PATTERN_BYTES_MAX);
+const PATTERN_WORK_MIN: Work = Work::pattern(3 * PATTERN_BYTES_MAX);
 /// The work budget for pattern matching when `PUBLISH` counts the receivers for its reply. The
 /// delivery itself has a larger budget.
 const COUNTING_WORK: Work = Work::ORDINARY;
@@ -54,9 +54,10 @@ pub(crate) struct Subscriptions([BTreeMap<Bytes, Listeners>; 3]);
 fn matches(pattern: &[u8], channel: &[u8], budget: &Budget) -> bool {
     let is_plain =
         |(expected, actual): &(&u8, &u8)| expected == actual && !b"*?[\\".contains(expected);
-    let common = pattern.iter().zip(channel).take_while(is_plain).count();
-    budget.spend(Work::read(2 * common));
-    pattern[common..] == *b"*" || pattern::matches(&pattern[common..], &channel[common..], budget)
+    let literal_prefix_len = pattern.iter().zip(channel).take_while(is_plain).count();
+    budget.spend(Work::read(2 * literal_prefix_len));
+    pattern[literal_prefix_len..] == *b"*"
+        || pattern::matches(&pattern[literal_prefix_len..], &channel[literal_prefix_len..], budget)
 }
 
 impl Subscriptions {
@@ -68,7 +69,11 @@ impl Subscriptions {
         self.0[kind as usize].get(name).map_or(0, BTreeMap::len)
     }
 
-    pub(super) fn check(&self, kind: TopicKind, name: &[u8]) -> Result<(), RedisError> {
+    pub(super) fn check_pattern_limits(
+        &self,
+        kind: TopicKind,
+        name: &[u8],
+    ) -> Result<(), RedisError> {
         let is_full = self.names(kind).len() >= PATTERNS_MAX && self.count(kind, name) == 0;
         if kind == TopicKind::Pattern && (is_full || name.len() > PATTERN_BYTES_MAX) {
             let message = format!(
@@ -82,13 +87,13 @@ impl Subscriptions {
 
     pub(super) fn add(&mut self, kind: TopicKind, name: Bytes, mailbox: &Arc<Mailbox>, after: u64) {
         let listeners = self.0[kind as usize].entry(name).or_default();
-        listeners.insert(mailbox.number, (Arc::clone(mailbox), after));
+        listeners.insert(mailbox.connection_id, (Arc::clone(mailbox), after));
     }
 
     pub(super) fn remove(&mut self, kind: TopicKind, name: &[u8], mailbox: &Mailbox) {
         let topics = &mut self.0[kind as usize];
         if let Some(listeners) = topics.get_mut(name)
-            && listeners.remove(&mailbox.number).is_some()
+            && listeners.remove(&mailbox.connection_id).is_some()
             && listeners.is_empty()
         {
             topics.remove(name);
@@ -100,7 +105,7 @@ impl Subscriptions {
         self.0[TopicKind::Pattern as usize].iter().take_while(|_| !message.is_sharded)
     }
 
-    pub(super) fn receivers(&self, message: &ChannelMessage) -> usize {
+    pub(super) fn count_receivers(&self, message: &ChannelMessage) -> usize {
         let budget = Budget::new(COUNTING_WORK);
         let patterns = self.patterns(message).take_while(|_| !budget.is_spent());
         let matching = patterns.filter(|(pattern, _)| matches(pattern, &message.channel, &budget));
@@ -109,12 +114,14 @@ impl Subscriptions {
     }
 
     /// Puts a message into the mailboxes of its subscribers, and returns how much work that was.
-    pub(super) fn deliver(&self, message: &Arc<QueuedMessage>, node: &Backlog) -> Work {
+    pub(super) fn deliver(&self, message: &Arc<QueuedMessage>, node_backlog: &Backlog) -> Work {
         let content = &message.content;
         let mut work = Work::NONE;
         let mut send = |listeners: &Listeners, pattern| {
-            let earlier = listeners.values().filter(|(_, after)| *after < message.number);
-            earlier.for_each(|(mailbox, _)| mailbox.push(message, pattern, node));
+            let already_subscribed =
+                listeners.values().filter(|(_, after)| *after < message.number);
+            already_subscribed
+                .for_each(|(mailbox, _)| mailbox.push(message, pattern, node_backlog));
             work += Work::built(listeners.len());
         };
 
@@ -129,7 +136,8 @@ impl Subscriptions {
         for (pattern, listeners) in self.patterns(content) {
             // Each pattern gets an equal share of the remaining budget, so that an expensive
             // pattern can't starve the other patterns.
-            let budget = Budget::new(Work((Work::STEP - spent).0 / remaining).max(PATTERN_WORK));
+            let budget =
+                Budget::new(Work((Work::STEP - spent).0 / remaining).max(PATTERN_WORK_MIN));
             // Send keyspace events only to patterns that ask for them explicitly. Unlike in Redis,
             // they are always enabled, and a subscriber of `*` would not expect them.
             let is_wanted = !message.is_event || pattern.starts_with(b"__key");

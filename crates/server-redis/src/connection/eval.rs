@@ -9,14 +9,14 @@ use jeton_wire::resp::Request;
 use tokio::time::Instant;
 
 use super::{CommandResult, Session};
-use crate::command_table::{self, lower};
+use crate::command_table::{self, to_lowercase};
 use crate::lua::{Script, sha1};
 use crate::pinned_memory::{argument_bytes, copy_arguments};
 use crate::proposal::{GuardedResult, check_not_stalled};
 use crate::scripts::{Item, Job, shebang};
 
 /// The commands that run a script.
-pub(super) const EVAL: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
+pub(super) const EVAL_COMMANDS: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
 /// Maximum pipelined scripts in one log entry.
 const BATCH_SCRIPTS_MAX: usize = 64;
 
@@ -26,12 +26,12 @@ pub(super) fn is_script(request: &Request) -> bool {
 }
 
 fn is_eval(words: &[Bytes]) -> bool {
-    EVAL.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes()))
+    EVAL_COMMANDS.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// Returns the digest argument of `EVALSHA`, or `None` for `EVAL`.
 fn digest_argument(name: &str, args: &[Bytes]) -> Option<String> {
-    args.first().filter(|_| name.starts_with("evalsha")).map(|digest| lower(digest))
+    args.first().filter(|_| name.starts_with("evalsha")).map(|digest| to_lowercase(digest))
 }
 
 impl Session {
@@ -39,7 +39,8 @@ impl Session {
     /// batched only if this node has a long round trip for each log entry, and the connection has
     /// no transaction or guards.
     pub(super) fn can_extend_batch(&self, commands: &[Vec<Bytes>]) -> bool {
-        let is_plain = self.queue.is_none() && self.watched.absent_key_guards(self.db).is_empty();
+        let is_plain =
+            self.transaction.is_none() && self.watched.absent_key_guards(self.db).is_empty();
         let is_far = self.server.services.get().is_some_and(|services| services.node.is_far());
         is_far && is_plain && is_eval(&commands[0]) && commands.len() < BATCH_SCRIPTS_MAX
     }
@@ -52,14 +53,14 @@ impl Session {
         commands: &[Vec<Bytes>],
     ) -> Option<Vec<RedisAnswer>> {
         // If a previous batch left admitted scripts behind, run only those.
-        let mut permits = std::mem::take(&mut self.admitted);
+        let mut permits = std::mem::take(&mut self.pending_permits);
         let commands = match permits.len() {
             0 if commands.len() < 2 => return None,
             0 => commands,
-            admitted => commands.get(..admitted)?,
+            admitted_count => commands.get(..admitted_count)?,
         };
 
-        check_not_stalled(&self.server.services().ok()?.node, self.received).ok()?;
+        check_not_stalled(&self.server.services().ok()?.node, self.received_at).ok()?;
         let started = Instant::now();
         let tenant = self.authorize().await.ok()?;
 
@@ -67,7 +68,7 @@ impl Session {
         let mut memory = self.server.pinned.claim(Some(&tenant));
         let mut jobs = Vec::new();
         for (index, words) in commands.iter().enumerate() {
-            let name = lower(&words[0]);
+            let name = to_lowercase(&words[0]);
             let args = &words[1..];
             let source =
                 digest_argument(&name, args).and_then(|digest| self.local_source(&tenant, &digest));
@@ -89,12 +90,12 @@ impl Session {
         let results =
             self.server.scripts.run(self.server.services().ok()?, &tenant, self.db, jobs).await;
         if !results.is_empty() {
-            self.admitted = permits.split_off(results.len());
+            self.pending_permits = permits.split_off(results.len());
         }
 
         let to_reply = |(result, words): (GuardedResult, &Vec<Bytes>)| match result {
             Ok(replies) => {
-                self.record_command(command_table::metric_label(&lower(&words[0])), started);
+                self.record_command(command_table::metric_label(&to_lowercase(&words[0])), started);
                 replies.into_iter().flatten().next().unwrap_or(RedisAnswer::Nil)
             }
             Err(error) => error.into(),
@@ -116,13 +117,13 @@ impl Session {
         };
         let script = source.map(|source| self.parse_script(tenant, name, args, source));
 
-        if let Some(queue) = &mut self.queue {
+        if let Some(transaction) = &mut self.transaction {
             return match script {
-                Ok(Ok(script)) => Ok(queue.script(script, args)),
+                Ok(Ok(script)) => Ok(transaction.push_script(script, args)),
                 // As in Redis, this error becomes the script's reply, and doesn't abort the
                 // transaction.
-                Ok(Err(error)) => Ok(queue.push_reply(error.into())),
-                Err(error) => Ok(queue.refuse(error)),
+                Ok(Err(error)) => Ok(transaction.push_reply(error.into())),
+                Err(error) => Ok(transaction.refuse(error)),
             };
         }
 
@@ -156,14 +157,15 @@ impl Session {
         args: &[Bytes],
         source: Option<Bytes>,
     ) -> Result<Script, RedisError> {
-        let [text, count, rest @ ..] = args else {
+        let [text, key_count, rest @ ..] = args else {
             return Err(RedisError::arity(name));
         };
-        let count = std::str::from_utf8(count).ok().and_then(|count| count.parse::<i64>().ok());
-        let count = count.ok_or(RedisError::NotInteger)?;
-        let count = usize::try_from(count)
+        let key_count =
+            std::str::from_utf8(key_count).ok().and_then(|key_count| key_count.parse::<i64>().ok());
+        let key_count = key_count.ok_or(RedisError::NotInteger)?;
+        let key_count = usize::try_from(key_count)
             .map_err(|_| RedisError::new("ERR Number of keys can't be negative"))?;
-        let (keys, args) = rest.split_at_checked(count).ok_or_else(|| {
+        let (keys, args) = rest.split_at_checked(key_count).ok_or_else(|| {
             RedisError::new("ERR Number of keys can't be greater than number of args")
         })?;
 
@@ -198,7 +200,7 @@ impl Session {
         items: Vec<Item>,
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
-        check_not_stalled(&self.server.services()?.node, self.received)?;
+        check_not_stalled(&self.server.services()?.node, self.received_at)?;
         let job = Job::new(items, guards, self.disconnect.clone(), permit.clone());
         let mut results =
             self.server.scripts.run(self.server.services()?, tenant, self.db, vec![job]).await;

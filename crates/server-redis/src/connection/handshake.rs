@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::transaction::{Transaction, WatchedKeys};
 use super::{CommandResult, Session};
-use crate::command_table::{self, REDIS_VERSION, SERVER_COMMANDS, lower};
+use crate::command_table::{self, REDIS_VERSION, SERVER_COMMANDS, to_lowercase};
 use crate::proposal::COMMAND_TIMEOUT;
 use crate::time::{time_reply, unique_micros};
 
@@ -32,18 +32,18 @@ impl Session {
         args: &[Bytes],
     ) -> Option<CommandResult> {
         // Inside `MULTI`, only a few non-key commands are allowed.
-        if let Some(queue) = &mut self.queue {
+        if let Some(transaction) = &mut self.transaction {
             match (name, args) {
                 ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
                 | ("eval" | "evalsha" | "eval_ro" | "evalsha_ro", _) => {}
                 ("ping", []) => {
-                    return Some(Ok(queue.push_reply(RedisAnswer::Word("PONG".into()))));
+                    return Some(Ok(transaction.push_reply(RedisAnswer::Word("PONG".into()))));
                 }
                 // A no-op here: `EXEC` checks the watched keys before it runs anything.
-                ("unwatch", _) => return Some(Ok(queue.push_reply(RedisAnswer::Ok))),
+                ("unwatch", _) => return Some(Ok(transaction.push_reply(RedisAnswer::Ok))),
                 ("ping" | "echo", [message]) => {
                     return Some(Ok(
-                        queue.push_reply(RedisAnswer::Text(Bytes::copy_from_slice(message)))
+                        transaction.push_reply(RedisAnswer::Text(Bytes::copy_from_slice(message)))
                     ));
                 }
                 _ => return Some(Err(self.refuse_in_transaction(name, args))),
@@ -68,13 +68,14 @@ impl Session {
             ("ping", []) => Ok(RedisAnswer::Word("PONG".into())),
             ("ping", [message]) => Ok(RedisAnswer::Text(message.clone())),
             ("ping", _) => Err(RedisError::arity("ping")),
-            ("multi", _) if self.queue.is_some() => {
+            ("multi", _) if self.transaction.is_some() => {
                 Err(RedisError::new("ERR MULTI calls can not be nested"))
             }
             // Requires a login, because queued commands take memory.
             ("multi", _) => match self.authorize().await {
                 Ok(tenant) => {
-                    self.queue = Some(Transaction::new(self.server.pinned.claim(Some(&tenant))));
+                    self.transaction =
+                        Some(Transaction::new(self.server.pinned.claim(Some(&tenant))));
                     Ok(RedisAnswer::Ok)
                 }
                 Err(error) => {
@@ -85,11 +86,11 @@ impl Session {
                     Err(error)
                 }
             },
-            ("discard", _) if self.queue.is_none() => {
+            ("discard", _) if self.transaction.is_none() => {
                 Err(RedisError::new("ERR DISCARD without MULTI"))
             }
             ("discard", _) => {
-                self.queue = None;
+                self.transaction = None;
                 self.watched = WatchedKeys::default();
                 Ok(RedisAnswer::Ok)
             }
@@ -97,7 +98,7 @@ impl Session {
                 self.watched = WatchedKeys::default();
                 Ok(RedisAnswer::Ok)
             }
-            ("watch", _) if self.queue.is_some() => {
+            ("watch", _) if self.transaction.is_some() => {
                 Err(RedisError::new("ERR WATCH inside MULTI is not allowed"))
             }
             _ => return None,
@@ -109,8 +110,8 @@ impl Session {
             "other" => self.refuse_unsupported(name, args),
             known => RedisError::new(&format!("ERR {known} isn't possible within MULTI here")),
         };
-        if let Some(queue) = &mut self.queue {
-            queue.refuse(error.clone());
+        if let Some(transaction) = &mut self.transaction {
+            transaction.refuse(error.clone());
         }
         error
     }
@@ -126,7 +127,7 @@ impl Session {
         };
 
         while let Some(option) = rest.next() {
-            match &*lower(option) {
+            match &*to_lowercase(option) {
                 "auth" => {
                     let (Some(user), Some(password)) = (rest.next(), rest.next()) else {
                         return Err(RedisError::Syntax);
@@ -154,7 +155,8 @@ impl Session {
 
     /// Handles `TIME`, using the cluster's clock instead of this node's.
     pub(crate) async fn time(&self) -> CommandResult {
-        let now = self.server.serving()?.node.time(Instant::now() + COMMAND_TIMEOUT).await;
+        let now =
+            self.server.services_if_serving()?.node.time(Instant::now() + COMMAND_TIMEOUT).await;
         let now = now.map_err(|error| RedisError::new(&format!("ERR {error}")))?;
         Ok(time_reply(unique_micros(now)))
     }
@@ -172,9 +174,13 @@ impl Session {
                 Ok(RedisAnswer::Ok)
             }
             ("echo", [message]) => Ok(RedisAnswer::Text(message.clone())),
-            ("client", [subcommand, rest @ ..]) => self.client(&lower(subcommand), rest),
-            ("config", [subcommand, rest @ ..]) => super::info::config(&lower(subcommand), rest),
-            ("command", args) => Ok(commands(args)),
+            ("client", [subcommand, rest @ ..]) => {
+                self.client_command(&to_lowercase(subcommand), rest)
+            }
+            ("config", [subcommand, rest @ ..]) => {
+                super::info::config(&to_lowercase(subcommand), rest)
+            }
+            ("command", args) => Ok(describe_commands(args)),
             ("role", []) => Ok(RedisAnswer::List(vec![
                 text("master"),
                 RedisAnswer::Int(0),
@@ -182,14 +188,14 @@ impl Session {
             ])),
             ("lastsave", []) => {
                 // Report the current time, because every acknowledged write is already on disk.
-                let now = self.server.serving()?.node.view(|_, meta| Ok(meta.clock));
+                let now = self.server.services_if_serving()?.node.view(|_, meta| Ok(meta.clock));
                 let now = now.map_err(|error| RedisError::new(&format!("ERR {error}")))?.0;
                 Ok(RedisAnswer::Int((now / 1_000) as i64))
             }
             ("readonly" | "readwrite" | "asking", _) => Ok(RedisAnswer::Ok),
             ("wait", [_, _]) => Ok(RedisAnswer::count(self.durable_replicas()?)),
-            ("cluster", [subcommand, rest @ ..]) => self.cluster(&lower(subcommand), rest),
-            ("sentinel", [subcommand, rest @ ..]) => self.sentinel(&lower(subcommand), rest),
+            ("cluster", [subcommand, rest @ ..]) => self.cluster(&to_lowercase(subcommand), rest),
+            ("sentinel", [subcommand, rest @ ..]) => self.sentinel(&to_lowercase(subcommand), rest),
             ("exec", _) => Err(RedisError::new("ERR EXEC without MULTI")),
             (name, args) => match command_table::metric_label(name) {
                 "other" => Err(self.refuse_unsupported(name, args)),
@@ -212,7 +218,7 @@ impl Session {
         Ok(())
     }
 
-    fn client(&mut self, subcommand: &str, args: &[Bytes]) -> CommandResult {
+    fn client_command(&mut self, subcommand: &str, args: &[Bytes]) -> CommandResult {
         Ok(match (subcommand, args) {
             ("setname", [name]) => {
                 self.set_name(name)?;
@@ -222,7 +228,7 @@ impl Session {
             ("getname", []) => RedisAnswer::Text(self.name.clone()),
             ("id", []) => RedisAnswer::Int(self.connection_id as i64),
             ("setinfo", [attribute, value]) => {
-                if lower(attribute) == "lib-name" {
+                if to_lowercase(attribute) == "lib-name" {
                     let value = String::from_utf8_lossy(&value[..value.len().min(64)]);
                     self.library = value.into_owned();
                 }
@@ -254,8 +260,8 @@ impl Session {
 }
 
 /// Handles `COMMAND`. Some clients use it to learn which arguments of each command are keys.
-fn commands(args: &[Bytes]) -> RedisAnswer {
-    let line = |(name, arity, flag, keys): &(&str, i64, &str, [i64; 3])| {
+fn describe_commands(args: &[Bytes]) -> RedisAnswer {
+    let describe = |(name, arity, flag, keys): &(&str, i64, &str, [i64; 3])| {
         let name = text(*name);
         let arity = RedisAnswer::Int(*arity);
         let flags = RedisAnswer::List(vec![RedisAnswer::Word((*flag).into())]);
@@ -266,21 +272,21 @@ fn commands(args: &[Bytes]) -> RedisAnswer {
     let flag = |command: &RedisCommandSpec| if command.writes { "write" } else { "readonly" };
     let key_commands = RedisCommandSpec::all()
         .map(|command| (command.name, command.arity, flag(command), command.keys));
-    let others = SERVER_COMMANDS.map(|(name, arity, flag)| (name, arity, flag, [0; 3]));
-    let all: Vec<_> = key_commands.chain(others).collect();
+    let server_commands = SERVER_COMMANDS.map(|(name, arity, flag)| (name, arity, flag, [0; 3]));
+    let all: Vec<_> = key_commands.chain(server_commands).collect();
 
-    let subcommand = args.first().map(|subcommand| lower(subcommand));
+    let subcommand = args.first().map(|subcommand| to_lowercase(subcommand));
     match (subcommand.as_deref(), args) {
-        (None, _) | (Some("info"), [_]) => RedisAnswer::List(all.iter().map(line).collect()),
+        (None, _) | (Some("info"), [_]) => RedisAnswer::List(all.iter().map(describe).collect()),
         (Some("count"), _) => RedisAnswer::count(all.len()),
         (Some("list"), _) => RedisAnswer::List(all.iter().map(|command| text(command.0)).collect()),
         (Some("info"), [_, names @ ..]) => {
-            let find = |name: &Bytes| all.iter().find(|command| command.0 == lower(name));
-            let found = names.iter().map(|name| find(name).map_or(RedisAnswer::NilList, line));
+            let find = |name: &Bytes| all.iter().find(|command| command.0 == to_lowercase(name));
+            let found = names.iter().map(|name| find(name).map_or(RedisAnswer::NilList, describe));
             RedisAnswer::List(found.collect())
         }
         (Some("getkeys"), [_, words @ ..]) => {
-            let spec = words.first().and_then(|name| RedisCommandSpec::find(&lower(name)));
+            let spec = words.first().and_then(|name| RedisCommandSpec::find(&to_lowercase(name)));
             spec.map_or(RedisAnswer::NilList, |command| RedisAnswer::texts(command.names(words)))
         }
         _ => RedisAnswer::Map(Vec::new()),

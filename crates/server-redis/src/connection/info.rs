@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::handshake::{map, text};
 use super::{CommandResult, Session};
 use crate::channels::TopicKind;
-use crate::command_table::{REDIS_VERSION, lower};
+use crate::command_table::{REDIS_VERSION, to_lowercase};
 
 const KEYSPACE_EVENTS_SETTING: &str = "notify-keyspace-events";
 /// The settings that `CONFIG GET` reports.
@@ -45,7 +45,8 @@ const KEY_COUNT_TTL: Duration = Duration::from_secs(5);
 pub(super) fn config(subcommand: &str, args: &[Bytes]) -> CommandResult {
     match (subcommand, args) {
         ("get", patterns) => {
-            let patterns: Vec<_> = patterns.iter().map(|glob| lower(glob).into_bytes()).collect();
+            let patterns: Vec<_> =
+                patterns.iter().map(|glob| to_lowercase(glob).into_bytes()).collect();
             // Bound the work: any client may send this command, and it is not rate limited.
             let budget = Budget::new(Work::pattern(100_000));
             let is_match = |name: &str| {
@@ -56,7 +57,7 @@ pub(super) fn config(subcommand: &str, args: &[Bytes]) -> CommandResult {
             if budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(found) }
         }
         ("resetstat", _) => Ok(RedisAnswer::Ok),
-        ("set", [name, flags]) if lower(name) == KEYSPACE_EVENTS_SETTING => {
+        ("set", [name, flags]) if to_lowercase(name) == KEYSPACE_EVENTS_SETTING => {
             let message = "ERR CONFIG SET failed: Jeton sends only the keyspace events del and \
                          expired, and always does: use the flags K, E, g, x and e";
             let is_supported = flags.iter().all(|flag| b"gxeKE".contains(flag));
@@ -72,17 +73,18 @@ impl Session {
     /// Handles `INFO`. It works without a leader, because client libraries send it when they
     /// connect.
     pub(super) async fn info(&self, tenant: &TenantId, requested: &[Bytes]) -> CommandResult {
-        let has = |name: &str| {
+        let is_requested = |name: &str| {
             requested.iter().any(|section| section.eq_ignore_ascii_case(name.as_bytes()))
         };
-        let all = requested.is_empty() || ["all", "default", "everything"].into_iter().any(has);
+        let wants_all =
+            requested.is_empty() || ["all", "default", "everything"].into_iter().any(is_requested);
 
         let mut sections = Vec::new();
-        for name in SECTIONS.into_iter().filter(|name| all || has(name)) {
+        for name in SECTIONS.into_iter().filter(|name| wants_all || is_requested(name)) {
             let fields = match name {
                 "Keyspace" if requested.is_empty() => self.cached_keyspace(tenant).await,
                 "Keyspace" => self.keyspace(tenant).await?,
-                _ => self.fields(tenant, name)?,
+                _ => self.section_fields(tenant, name)?,
             };
             sections.push(format!("# {name}\n{fields}"));
         }
@@ -90,9 +92,9 @@ impl Session {
         Ok(text(sections.join("\n").replace('\n', "\r\n")))
     }
 
-    fn fields(&self, tenant: &TenantId, section: &str) -> Result<String, RedisError> {
+    fn section_fields(&self, tenant: &TenantId, section: &str) -> Result<String, RedisError> {
         let services = self.server.services()?;
-        let topics = |kind| {
+        let topic_count = |kind| {
             self.server
                 .channels
                 .for_tenant(tenant)
@@ -118,8 +120,8 @@ impl Session {
                 "total_commands_processed:{}\nevicted_keys:0\npubsub_channels:{}\n\
                  pubsub_patterns:{}\n",
                 services.metrics.redis.total(),
-                topics(TopicKind::Channel),
-                topics(TopicKind::Pattern)
+                topic_count(TopicKind::Channel),
+                topic_count(TopicKind::Pattern)
             ),
             "Replication" => "role:master\nconnected_slaves:0\n".to_owned(),
             _ => "cluster_enabled:0\n".to_owned(),
@@ -141,7 +143,7 @@ impl Session {
         let mut fields = String::new();
         let mut work = Work::NONE;
         for db in 0..KEY_DATABASES {
-            let counted = reader.read_rows(|rows, now| {
+            let counting = reader.read_rows(|rows, now| {
                 let mut keys = 0;
                 let mut expiring = 0;
                 let mut cursor = 0;
@@ -161,7 +163,7 @@ impl Session {
                 }
             });
 
-            if let [keys @ (1..), expiring] = counted.await? {
+            if let [keys @ (1..), expiring] = counting.await? {
                 // Metrics exporters require `avg_ttl`. Redis also reports 0 if it doesn't know the
                 // value.
                 let _ = writeln!(fields, "db{db}:keys={keys},expires={expiring},avg_ttl=0");

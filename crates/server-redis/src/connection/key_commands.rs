@@ -70,16 +70,15 @@ impl Session {
         words: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
-        let step = match spec
-            .parse(&words[1..], random())
-            .and_then(|command| self.within_level(command))
-        {
-            Ok(step) => step,
-            Err(error) => {
-                group.push_reply(error);
-                return Ok(());
-            }
-        };
+        let step =
+            match spec.parse(&words[1..], random()).and_then(|command| self.require_level(command))
+            {
+                Ok(step) => step,
+                Err(error) => {
+                    group.push_reply(error);
+                    return Ok(());
+                }
+            };
 
         // `FLUSHDB` and `FLUSHALL` get a log entry of their own, so that the audit log records
         // their individual outcome.
@@ -88,7 +87,8 @@ impl Session {
         // Start a new group before saving a session that this group has already written. Owners are
         // derived from the values at the end of a log entry, so a save in the same entry would hide
         // a logout. This can happen because an app's concurrent requests share one connection.
-        let may_close = |name: &&Bytes| spec.writes && self.server.subjects.may_close(name);
+        let may_close =
+            |name: &&Bytes| spec.writes && self.server.subjects.matches_unique_name_rule(name);
         let sessions: Vec<Bytes> = spec.names(words).filter(may_close).cloned().collect();
         let may_save = !matches!(
             step,
@@ -104,13 +104,13 @@ impl Session {
             unchecked => unchecked.insert(self.authorize().await),
         };
         let deletes = matches!(spec.name, "del" | "unlink");
-        let counting = if deletes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
-        let admitted = match tenant {
-            Ok(tenant) => self.admit(tenant, counting, flushes),
+        let limit_policy = if deletes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
+        let admission_result = match tenant {
+            Ok(tenant) => self.admit(tenant, limit_policy, flushes),
             Err(error) => Err((error.clone(), None)),
         };
 
-        match admitted {
+        match admission_result {
             Ok(permit) => {
                 group.writes |= spec.writes;
                 group.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
@@ -130,7 +130,7 @@ impl Session {
 
     /// Fails if the cluster's level doesn't support the command yet. Checking each command here
     /// keeps it from failing its whole group.
-    fn within_level(&self, step: RedisCommand) -> Result<RedisCommand, RedisError> {
+    fn require_level(&self, step: RedisCommand) -> Result<RedisCommand, RedisError> {
         check_level(&self.server.services()?.node, &step).map(|()| step)
     }
 
@@ -139,11 +139,11 @@ impl Session {
     pub(super) fn admit(
         &self,
         tenant: &TenantId,
-        counting: LimitPolicy,
+        limit_policy: LimitPolicy,
         flushes: bool,
     ) -> Result<Permit, (RedisError, Option<Instant>)> {
         let admission = &self.server.services().map_err(|error| (error, None))?.admission;
-        let action = Action::method(METHOD).with_limit_policy(counting);
+        let action = Action::method(METHOD).with_limit_policy(limit_policy);
         let action = action.audited_as(flushes.then_some("FlushKeys"));
         let requester = admission.requester(&self.caller);
         admission.admit(&requester, Some(tenant.as_str()), action).map_err(|denial| match *denial {
@@ -168,10 +168,10 @@ impl Session {
     pub(super) async fn admit_or_delay(
         &self,
         tenant: &TenantId,
-        counting: LimitPolicy,
+        limit_policy: LimitPolicy,
         flushes: bool,
     ) -> Result<Permit, RedisError> {
-        match self.admit(tenant, counting, flushes) {
+        match self.admit(tenant, limit_policy, flushes) {
             Ok(permit) => Ok(permit),
             Err((error, not_before)) => {
                 OptionFuture::from(not_before.map(sleep_until)).await;
@@ -217,11 +217,11 @@ impl Session {
 
             // Interleave the results with the replies that were already known, in request order.
             for reply in results {
-                while let Some(ready) = replies.next_if(Option::is_some).flatten() {
-                    self.reply(out, ready).await?;
+                while let Some(known_reply) = replies.next_if(Option::is_some).flatten() {
+                    self.send_reply(out, known_reply).await?;
                 }
                 replies.next();
-                self.reply(out, reply).await?;
+                self.send_reply(out, reply).await?;
             }
             if !steps.is_empty() {
                 // Flush now: the remaining steps may be throttled.
@@ -229,8 +229,8 @@ impl Session {
             }
         }
 
-        for ready in replies.flatten() {
-            self.reply(out, ready).await?;
+        for known_reply in replies.flatten() {
+            self.send_reply(out, known_reply).await?;
         }
 
         drop(permits);
@@ -239,9 +239,13 @@ impl Session {
     }
 
     /// Writes a reply, and counts any size or cost refusals in it.
-    pub(crate) async fn reply(&self, out: &mut Output, reply: RedisAnswer) -> io::Result<()> {
+    pub(crate) async fn send_reply(
+        &self,
+        out: &mut Output,
+        send_reply: RedisAnswer,
+    ) -> io::Result<()> {
         // A transaction returns a list of replies.
-        let replies = match &reply {
+        let replies = match &send_reply {
             RedisAnswer::List(replies) => &replies[..],
             single => std::slice::from_ref(single),
         };
@@ -251,7 +255,7 @@ impl Session {
                 count_refusal(&services.metrics, self.tenant.as_ref(), error);
             }
         }
-        out.write_reply(self.version, reply).await
+        out.write_reply(self.version, send_reply).await
     }
 
     /// Runs `steps` in order until their replies reach the size limit. Returns one reply for each
@@ -290,11 +294,11 @@ impl Session {
         let services = self.server.services()?;
         let as_entry = |run| propose(permit, services, &self.server.subjects, tenant, run);
         if writes {
-            check_not_stalled(&services.node, self.received)?;
+            check_not_stalled(&services.node, self.received_at)?;
             // `PUBLISH` replies with the number of subscribers on this node.
             for step in &mut run.steps {
                 if let RedisCommand::Any(AnyCommand::Publish { message, receivers }) = step {
-                    *receivers = self.server.channels.receivers(tenant, message) as u32;
+                    *receivers = self.server.channels.count_receivers(tenant, message) as u32;
                     tokio::task::consume_budget().await;
                 }
             }
@@ -303,7 +307,7 @@ impl Session {
 
         // If this node lags, submit the read as a log entry instead of waiting to catch up. If the
         // replies are too large for an entry, fall back to the local read below.
-        if services.node.lags() && check_not_stalled(&services.node, self.received).is_ok() {
+        if services.node.lags() && check_not_stalled(&services.node, self.received_at).is_ok() {
             let results = as_entry(run.clone()).await?;
             let needed = if run.whole { run.steps.len() } else { 1 };
             if results.as_ref().is_none_or(|replies| replies.len() >= needed) {
@@ -311,7 +315,7 @@ impl Session {
             }
         }
 
-        let keys = self.key_reader(tenant, "redis").await?;
+        let reader = self.key_reader(tenant, "redis").await?;
         let db = run.db;
         let query = |rows: &MeteredRows<'_, '_>, now| {
             if !run.guards.is_empty() && !redis::guards_hold(rows, now, tenant, db, &run.guards)? {
@@ -319,7 +323,7 @@ impl Session {
             }
             redis::run_reads(rows, now, tenant, db, &run.steps, run.whole).map(Some)
         };
-        keys.read_rows(query).await
+        reader.read_rows(query).await
     }
 
     /// Waits for a read barrier, and returns a reader that sees all acknowledged writes. Expensive

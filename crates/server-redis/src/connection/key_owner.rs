@@ -21,8 +21,9 @@ impl Session {
 
         let rules = self.server.subjects.rules_for(tenant);
         let db = self.db;
-        let keys = self.key_reader(tenant, "redis").await?;
-        let report = keys.read_rows(|rows, now| owner::report(rows, now, tenant, db, name, &rules));
+        let reader = self.key_reader(tenant, "redis").await?;
+        let report =
+            reader.read_rows(|rows, now| owner::report(rows, now, tenant, db, name, &rules));
 
         let (state, subject, reason) = match report.await? {
             OwnerReport::Absent => ("ABSENT", None, "There is no such key.".to_owned()),
@@ -36,7 +37,7 @@ impl Session {
                     (Some(_), false) => "OWNED",
                     (Some(_), true) => "SUSPENDED",
                 };
-                let reason = reason(subject.as_ref(), &finding);
+                let reason = explain_finding(subject.as_ref(), &finding);
                 (state, subject, reason)
             }
         };
@@ -50,7 +51,7 @@ impl Session {
     }
 }
 
-fn reason(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
+fn explain_finding(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
     let explanation = match finding {
         OwnerFinding::Read(PathContent::Subject(named)) if Some(named) == owner => {
             return "Its value names this user.".to_owned();

@@ -17,10 +17,10 @@ use crate::pinned_memory::Claim;
 
 /// Maximum keys per part of a split command. A command with more keys is split if its key names or
 /// their values are too large for one request.
-const PART_KEYS: usize = 500;
+const KEYS_PER_PART_MAX: usize = 500;
 
 pub(super) fn may_need_parts(name: &str, args: &[Bytes]) -> bool {
-    args.len() > PART_KEYS && MULTI_KEY_COMMANDS.contains(&name)
+    args.len() > KEYS_PER_PART_MAX && MULTI_KEY_COMMANDS.contains(&name)
 }
 
 fn fits_a_request(names: &[Bytes]) -> bool {
@@ -39,7 +39,7 @@ impl Session {
         let mut memory = self.server.pinned.claim(None);
         let reply = self.run_in_parts(spec, names, &mut memory).await;
         self.record_command(spec.name, started);
-        self.reply(out, reply.unwrap_or_else(RedisAnswer::Error)).await
+        self.send_reply(out, reply.unwrap_or_else(RedisAnswer::Error)).await
     }
 
     async fn run_in_parts(
@@ -53,16 +53,17 @@ impl Session {
         }
 
         let tenant = self.authorize().await?;
-        let counting = if spec.writes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
-        let permit = self.admit_or_delay(&tenant, counting, false).await?;
+        let limit_policy =
+            if spec.writes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
+        let permit = self.admit_or_delay(&tenant, limit_policy, false).await?;
 
         // Try all keys at once if possible. Whenever a part proves too large, reduce the part size.
-        let mut part_size = if fits_a_request(keys) { keys.len() } else { PART_KEYS };
-        let mut done = 0;
+        let mut part_size = if fits_a_request(keys) { keys.len() } else { KEYS_PER_PART_MAX };
+        let mut done_count = 0;
         let mut sum = 0;
         let mut values = Vec::new();
-        while done < keys.len() {
-            let part = &keys[done..keys.len().min(done + part_size)];
+        while done_count < keys.len() {
+            let part = &keys[done_count..keys.len().min(done_count + part_size)];
             let step = [spec.parse(part, 0)?];
             // Authorize each part, because the client may lose its access in between.
             let result = match self.authorize().await {
@@ -75,27 +76,27 @@ impl Session {
 
             match result.and_then(|mut result| result.pop().ok_or(RedisError::TooMuch)) {
                 Ok(RedisAnswer::Int(count)) => sum += count,
-                Ok(RedisAnswer::List(more)) => {
-                    let bytes = more
+                Ok(RedisAnswer::List(part_values)) => {
+                    let bytes = part_values
                         .iter()
                         .map(|value| size_of_val(value) + value.estimated_size())
                         .sum::<usize>();
                     memory.resize(Some(&tenant), memory.bytes() + bytes)?;
-                    values.extend(more);
+                    values.extend(part_values);
                 }
                 Ok(RedisAnswer::Error(error)) | Err(error) => match error {
                     RedisError::TooMuch | RedisError::TooCostly if part_size > 1 => {
-                        part_size = PART_KEYS.min(part_size / 2);
+                        part_size = KEYS_PER_PART_MAX.min(part_size / 2);
                         continue;
                     }
-                    error if done > 0 && spec.writes => {
-                        return Err(partial_delete_error(done, &error));
+                    error if done_count > 0 && spec.writes => {
+                        return Err(partial_delete_error(done_count, &error));
                     }
                     error => return Err(error),
                 },
                 Ok(other) => return Ok(other),
             }
-            done += part.len();
+            done_count += part.len();
         }
 
         Ok(if values.is_empty() { RedisAnswer::Int(sum) } else { RedisAnswer::List(values) })

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::key_commands::KeyReader;
 use super::{CommandResult, Session};
-use crate::command_table::lower;
+use crate::command_table::to_lowercase;
 use crate::errors::failure_to_error;
 use crate::proposal::{COMMAND_TIMEOUT, random};
 
@@ -45,7 +45,7 @@ struct KeyScanner<'a> {
 
 impl KeyScanner<'_> {
     /// Returns the matching names in the next page, and the next cursor, which is 0 at the end.
-    async fn page(
+    async fn next_page(
         &mut self,
         cursor: u64,
         rows_max: usize,
@@ -103,17 +103,18 @@ impl Session {
             scan_permit.map_err(|_| failure_to_error(failures::reads_too_costly()))?;
 
         let reader = self.key_reader(tenant, "redis scan").await?;
-        let mut keys = KeyScanner { reader, db: self.db, excess_budget: Budget::new(Work::STEP) };
-        let all = ScanOptions::default();
+        let mut scanner =
+            KeyScanner { reader, db: self.db, excess_budget: Budget::new(Work::STEP) };
+        let no_filter = ScanOptions::default();
         match (name, args) {
-            ("scan", [cursor, options @ ..]) => scan(&mut keys, cursor, options).await,
+            ("scan", [cursor, options @ ..]) => scan(&mut scanner, cursor, options).await,
             ("keys", [pattern]) => {
                 let filter = ScanOptions { pattern: Some(pattern), ..ScanOptions::default() };
                 let mut names = Vec::new();
                 let mut cursor = 0;
                 let mut memory = self.server.pinned.claim(Some(tenant));
                 loop {
-                    let (page, next) = keys.page(cursor, PAGE_ROWS_MAX, &filter).await?;
+                    let (page, next) = scanner.next_page(cursor, PAGE_ROWS_MAX, &filter).await?;
                     memory.add(
                         page.iter().map(|key| size_of_val(key) + key.estimated_size()).sum(),
                     )?;
@@ -128,7 +129,7 @@ impl Session {
                 let mut count = 0;
                 let mut cursor = 0;
                 loop {
-                    let (page, next) = keys.page(cursor, PAGE_ROWS_MAX, &all).await?;
+                    let (page, next) = scanner.next_page(cursor, PAGE_ROWS_MAX, &no_filter).await?;
                     count += page.len();
                     cursor = next;
                     if cursor == 0 {
@@ -141,7 +142,8 @@ impl Session {
                 for begin in [random() >> 16, 0] {
                     let mut cursor = begin;
                     loop {
-                        let (page, next) = keys.page(cursor, PAGE_ROWS_MAX, &all).await?;
+                        let (page, next) =
+                            scanner.next_page(cursor, PAGE_ROWS_MAX, &no_filter).await?;
                         if let Some(name) = page.into_iter().next() {
                             return Ok(name);
                         }
@@ -158,9 +160,9 @@ impl Session {
     }
 }
 
-async fn scan(keys: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) -> CommandResult {
-    let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
-    let mut cursor = number(cursor).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
+async fn scan(scanner: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) -> CommandResult {
+    let parse_number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
+    let mut cursor = parse_number(cursor).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
 
     let mut filter = ScanOptions::default();
     // Redis' default for `COUNT`.
@@ -169,10 +171,10 @@ async fn scan(keys: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) -> Co
     for [option, value] in pairs {
         match &*option.to_ascii_lowercase() {
             b"match" => filter.pattern = Some(value),
-            b"type" => filter.kind = Some(lower(value)),
-            b"include" if lower(value) == "suspended" => filter.includes_suspended = true,
+            b"type" => filter.kind = Some(to_lowercase(value)),
+            b"include" if to_lowercase(value) == "suspended" => filter.includes_suspended = true,
             b"count" => {
-                let number = number(value).ok_or(RedisError::NotInteger)?;
+                let number = parse_number(value).ok_or(RedisError::NotInteger)?;
                 count = usize::try_from(number).unwrap_or(COUNT_MAX);
                 if count == 0 {
                     return Err(RedisError::Syntax);
@@ -189,7 +191,7 @@ async fn scan(keys: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) -> Co
     let mut remaining = count.min(COUNT_MAX);
     while remaining > 0 {
         let rows = remaining.min(PAGE_ROWS_MAX);
-        let (page, next) = keys.page(cursor, rows, &filter).await?;
+        let (page, next) = scanner.next_page(cursor, rows, &filter).await?;
         cursor = next;
         remaining -= rows;
         names.extend(page);

@@ -14,7 +14,7 @@ use jeton_core::reply::RedisAnswer;
 use jeton_server_base::admission::Permit;
 
 use super::{CommandResult, Session};
-use crate::command_table::lower;
+use crate::command_table::to_lowercase;
 use crate::lua::{Script, sha1};
 use crate::proposal::level;
 use crate::scripts::{Item, shebang};
@@ -94,14 +94,15 @@ impl Session {
         let [subcommand, args @ ..] = args else { return Err(RedisError::arity("script")) };
         let permit = self.admit_operation(tenant, false).await?;
         let cache = &self.server.scripts.cache;
-        match (&*lower(subcommand), args) {
+        match (&*to_lowercase(subcommand), args) {
             ("load", [text]) => self.load(&permit, tenant, text).await,
             ("exists", digests) => {
-                let steps = digests.iter().map(|digest| has_script(&lower(digest))).collect();
+                let steps =
+                    digests.iter().map(|digest| has_script(&to_lowercase(digest))).collect();
                 let mut loaded =
                     self.run_on_script_store(&permit, tenant, steps, false).await?.into_iter();
                 let exists = |digest: &Bytes| {
-                    let is_cached = cache.lock().get(tenant, &lower(digest)).is_some();
+                    let is_cached = cache.lock().get(tenant, &to_lowercase(digest)).is_some();
                     (loaded.next() == Some(true.into()) || is_cached).into()
                 };
                 Ok(RedisAnswer::List(digests.iter().map(exists).collect()))

@@ -14,7 +14,7 @@ use super::{CommandResult, Session};
 /// The master names that `SENTINEL MASTERS` lists. Other subcommands accept any name.
 const MASTER_NAMES: [&str; 2] = ["jeton", "mymaster"];
 /// The number of hash slots in a Redis cluster.
-const SLOTS: i64 = 16_384;
+const HASH_SLOTS: i64 = 16_384;
 
 /// A node's id in Redis' format, and the address at which clients reach the node.
 struct NodeAddress {
@@ -30,13 +30,13 @@ impl NodeAddress {
         Some(Self { id: format!("{node:040x}"), host, port: port.parse().ok()? })
     }
 
-    fn slot_owner(&self) -> RedisAnswer {
+    fn to_slots_entry(&self) -> RedisAnswer {
         let host = text(&*self.host);
         let port = RedisAnswer::Int(self.port);
         RedisAnswer::List(vec![host, port, text(&*self.id), RedisAnswer::List(Vec::new())])
     }
 
-    fn shard_node(&self, role: &str) -> RedisAnswer {
+    fn to_shards_entry(&self, role: &str) -> RedisAnswer {
         map([
             ("id", text(&*self.id)),
             ("port", RedisAnswer::Int(self.port)),
@@ -48,14 +48,14 @@ impl NodeAddress {
         ])
     }
 
-    fn sentinel(&self, name: &str, flags: &str, others: usize) -> RedisAnswer {
+    fn to_sentinel_entry(&self, name: &str, flags: &str, other_sentinels: usize) -> RedisAnswer {
         map([
             ("name", text(name)),
             ("ip", text(&*self.host)),
             ("port", text(self.port.to_string())),
             ("runid", text(&*self.id)),
             ("flags", text(flags)),
-            ("num-other-sentinels", text(others.to_string())),
+            ("num-other-sentinels", text(other_sentinels.to_string())),
             ("quorum", text("1")),
         ])
     }
@@ -64,7 +64,7 @@ impl NodeAddress {
 impl Session {
     /// Returns the addresses of this node and of the other members.
     fn node_addresses(&self) -> Result<(NodeAddress, Vec<NodeAddress>), RedisError> {
-        let status = self.server.serving()?.node.status();
+        let status = self.server.services_if_serving()?.node.status();
         if !status.ready() {
             let message = "LOADING this node can't answer now: use another one";
             return Err(RedisError::new(message));
@@ -84,23 +84,23 @@ impl Session {
     /// Returns the reply to `WAIT`: the size of a majority minus one. At least that many other
     /// nodes have each acknowledged write on disk.
     pub(crate) fn durable_replicas(&self) -> Result<usize, RedisError> {
-        let status = self.server.serving()?.node.status();
+        let status = self.server.services_if_serving()?.node.status();
         Ok(status.members.iter().filter(|member| member.voter).count() / 2)
     }
 
     pub(crate) fn cluster(&self, subcommand: &str, args: &[Bytes]) -> CommandResult {
         let (local, others) = self.node_addresses()?;
-        let all_slots = || [0, SLOTS - 1].map(RedisAnswer::Int);
+        let all_slots = || [0, HASH_SLOTS - 1].map(RedisAnswer::Int);
         Ok(match subcommand {
             "slots" => {
-                let nodes = std::iter::once(&local).chain(&others).map(NodeAddress::slot_owner);
+                let nodes = std::iter::once(&local).chain(&others).map(NodeAddress::to_slots_entry);
                 RedisAnswer::List(vec![RedisAnswer::List(
                     all_slots().into_iter().chain(nodes).collect(),
                 )])
             }
             "shards" => {
-                let replicas = others.iter().map(|node| node.shard_node("replica"));
-                let nodes = std::iter::once(local.shard_node("master")).chain(replicas);
+                let replicas = others.iter().map(|node| node.to_shards_entry("replica"));
+                let nodes = std::iter::once(local.to_shards_entry("master")).chain(replicas);
                 RedisAnswer::List(vec![map([
                     ("slots", RedisAnswer::List(all_slots().to_vec())),
                     ("nodes", RedisAnswer::List(nodes.collect())),
@@ -112,14 +112,15 @@ impl Session {
                     // By Redis' convention, the cluster bus port is the client port plus 10,000.
                     format!("{id} {host}:{port}@{} {flags} 0 0 1 connected{slots}\n", port + 10_000)
                 };
-                let all = format!(" 0-{}", SLOTS - 1);
+                let all = format!(" 0-{}", HASH_SLOTS - 1);
                 let first = line(&local, "myself,master -", &all);
                 let flags = format!("slave {}", local.id);
                 let rest = others.iter().map(|node| line(node, &flags, ""));
                 text(std::iter::once(first).chain(rest).collect::<String>())
             }
             "info" => text(format!(
-                "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_known_nodes:{}\r\n\
+                "cluster_state:ok\r\ncluster_slots_assigned:{HASH_SLOTS}\r\n\
+                 cluster_known_nodes:{}\r\n\
                  cluster_size:1\r\n",
                 others.len() + 1
             )),
@@ -140,14 +141,15 @@ impl Session {
                 let name = args
                     .first()
                     .map_or(MASTER_NAMES[0].into(), |name| String::from_utf8_lossy(name));
-                local.sentinel(&name, "master", count)
+                local.to_sentinel_entry(&name, "master", count)
             }
             // redis-py searches this list for its configured master name.
             "masters" => RedisAnswer::List(
-                MASTER_NAMES.map(|name| local.sentinel(name, "master", count)).into(),
+                MASTER_NAMES.map(|name| local.to_sentinel_entry(name, "master", count)).into(),
             ),
             "sentinels" => {
-                let others = others.iter().map(|node| node.sentinel(&node.id, "sentinel", count));
+                let others =
+                    others.iter().map(|node| node.to_sentinel_entry(&node.id, "sentinel", count));
                 RedisAnswer::List(others.collect())
             }
             "slaves" | "replicas" => RedisAnswer::List(Vec::new()),

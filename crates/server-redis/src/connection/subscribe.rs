@@ -20,7 +20,7 @@ use tracing::info;
 use super::handshake::text;
 use super::{CommandResult, Output, Session};
 use crate::channels::{Delivery, Mailbox, Subscriptions, TopicKind};
-use crate::command_table::{self, lower};
+use crate::command_table::{self, to_lowercase};
 use crate::proposal::COMMAND_TIMEOUT;
 
 /// Interval at which an idle subscriber is checked, because its API key may have been revoked, or
@@ -70,7 +70,7 @@ impl Session {
             self.prepare_change().await
         };
         if let Err(error) = prepared {
-            return self.reply(out, error.into()).await;
+            return self.send_reply(out, error.into()).await;
         }
 
         self.forward_messages(out).await?;
@@ -88,7 +88,7 @@ impl Session {
                 if !subscribes {
                     subscriber.unsubscribe(kind, topic);
                 } else if let Err(error) = subscriber.subscribe(kind, topic) {
-                    self.reply(out, error.into()).await?;
+                    self.send_reply(out, error.into()).await?;
                     break;
                 }
             }
@@ -106,14 +106,14 @@ impl Session {
 
     /// Admits a subscription change, and waits until all earlier messages are in the mailbox.
     async fn prepare_change(&mut self) -> Result<(), RedisError> {
-        let admitted = async {
+        let admission = async {
             let tenant = self.authorize().await?;
             self.admit_operation(&tenant, false).await.map(|permit| (tenant, permit))
         };
         // If the change is refused, close the connection. Client libraries don't retry a refused
         // subscription, but they do resubscribe after reconnecting.
         let (tenant, _permit) =
-            admitted.await.inspect_err(|_| self.should_close = self.tenant.is_some())?;
+            admission.await.inspect_err(|_| self.should_close = self.tenant.is_some())?;
 
         // Ignore a failure to catch up: if there is no leader, `check_subscriber` closes the
         // connection.
@@ -165,14 +165,14 @@ impl Session {
     /// Fails with the reason for disconnecting if this node is stale, or if the subscriber has lost
     /// access to its tenant.
     async fn check_subscriber(&mut self, tenant: &TenantId) -> Result<(), &'static str> {
-        let node = &self.server.serving().map_err(|_| "this node is stopping")?.node;
-        let fresh = wait_for_read_point(
+        let node = &self.server.services_if_serving().map_err(|_| "this node is stopping")?.node;
+        let read_point = wait_for_read_point(
             node,
             Consistency::Bounded(COMMAND_TIMEOUT),
             Instant::now() + COMMAND_TIMEOUT,
         )
         .await;
-        fresh.map_err(|_| "this node doesn't keep up with a leader")?;
+        read_point.map_err(|_| "this node doesn't keep up with a leader")?;
 
         let is_allowed = self.authorize().await.is_ok_and(|current| current == *tenant);
         is_allowed.then_some(()).ok_or("it has lost access to its tenant")
@@ -212,7 +212,7 @@ impl Session {
         let [subcommand, args @ ..] = args else { return Err(RedisError::arity("pubsub")) };
         let _permit = self.admit_operation(tenant, false).await?;
         let (reply, work) = {
-            let subcommand = lower(subcommand);
+            let subcommand = to_lowercase(subcommand);
             let budget = Budget::new(Work::STEP);
             let reply = match self.server.channels.for_tenant(tenant) {
                 Some(channels) => {
@@ -225,11 +225,11 @@ impl Session {
 
         // The command reads no rows, but its work counts towards the tenant's read pacing.
         let reader = self.local_reader(tenant, "redis channels")?;
-        let charged = reader.read_rows(|rows, _| {
+        let paced_reply = reader.read_rows(|rows, _| {
             rows.spend(work);
             Ok(if work > Work::STEP { Err(RedisError::TooCostly) } else { reply })
         });
-        charged.await?
+        paced_reply.await?
     }
 }
 

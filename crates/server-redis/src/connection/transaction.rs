@@ -65,10 +65,10 @@ impl Transaction {
         self.add(Item::Answer(reply), &[], bytes)
     }
 
-    pub(crate) fn script(&mut self, script: Script, args: &[Bytes]) -> RedisAnswer {
-        let is_new = !self.is_aborted && self.digests.insert(Arc::clone(&script.digest));
-        let text_bytes = if is_new { script.text.len() } else { 0 };
-        self.add(Item::Script(script), args, text_bytes)
+    pub(crate) fn push_script(&mut self, push_script: Script, args: &[Bytes]) -> RedisAnswer {
+        let is_new = !self.is_aborted && self.digests.insert(Arc::clone(&push_script.digest));
+        let text_bytes = if is_new { push_script.text.len() } else { 0 };
+        self.add(Item::Script(push_script), args, text_bytes)
     }
 
     /// Queues an item. `more_bytes` is the item's memory use besides its arguments.
@@ -140,9 +140,9 @@ impl Session {
         let memory = self.watched.memory.get_or_insert_with(|| self.server.pinned.claim(None));
         memory.resize(Some(tenant), memory.bytes() + argument_bytes(names))?;
 
-        let keys = self.key_reader(tenant, "redis watch").await?;
+        let reader = self.key_reader(tenant, "redis watch").await?;
         let db = self.db;
-        let guards = keys.read_rows(|rows, now| {
+        let guards = reader.read_rows(|rows, now| {
             let guard = |name: &Bytes| redis::guard(rows, now, tenant, db, name);
             names.iter().map(guard).collect::<Result<Vec<_>, _>>()
         });
@@ -152,12 +152,12 @@ impl Session {
     }
 
     pub(crate) async fn exec(&mut self, tenant: &TenantId) -> CommandResult {
-        let Some(queue) = self.queue.take() else {
+        let Some(transaction) = self.transaction.take() else {
             return Err(RedisError::new("ERR EXEC without MULTI"));
         };
         let watched = std::mem::take(&mut self.watched);
 
-        if queue.is_aborted {
+        if transaction.is_aborted {
             let message = "EXECABORT Transaction discarded because of previous errors.";
             return Err(RedisError::new(message));
         }
@@ -173,28 +173,29 @@ impl Session {
         }
 
         let guards = watched.keys.into_iter().map(|(_, guard)| guard).collect();
-        let flushes = queue.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
+        let flushes = transaction.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
         let permit = self.admit_operation(tenant, flushes).await?;
 
-        let replies = if queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
-            self.run_scripts(&permit, tenant, queue.items, guards).await?
+        let replies = if transaction.items.iter().any(|item| matches!(item, Item::Script(_))) {
+            self.run_scripts(&permit, tenant, transaction.items, guards).await?
         } else {
-            self.run_queue(&permit, tenant, queue, guards).await?
+            self.run_without_scripts(&permit, tenant, transaction, guards).await?
         };
         Ok(replies.map_or(RedisAnswer::NilList, RedisAnswer::List))
     }
 
-    async fn run_queue(
+    async fn run_without_scripts(
         &mut self,
         permit: &Permit,
         tenant: &TenantId,
-        queue: Transaction,
+        transaction: Transaction,
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
-        let steps: Vec<_> = queue.items.iter().filter_map(Item::step).cloned().collect();
+        let steps: Vec<_> = transaction.items.iter().filter_map(Item::step).cloned().collect();
         let count = steps.len();
         let run = RunKeys { db: self.db, guards, steps, whole: true, ..RunKeys::default() };
-        let writes = queue.items.iter().any(|item| matches!(item, Item::Step { writes: true, .. }));
+        let writes =
+            transaction.items.iter().any(|item| matches!(item, Item::Step { writes: true, .. }));
         let Some(results) = self.run_keys(permit, tenant, run, writes).await? else {
             return Ok(None);
         };
@@ -208,7 +209,7 @@ impl Session {
         }
 
         let mut results = results.into_iter();
-        let replies = queue.items.into_iter().map(|item| match item {
+        let replies = transaction.items.into_iter().map(|item| match item {
             Item::Answer(reply) => reply,
             Item::Step { .. } | Item::Script(_) => results.next().unwrap_or(RedisAnswer::Nil),
         });

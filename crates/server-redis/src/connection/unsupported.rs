@@ -34,7 +34,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60 * 60);
 static LAST_LOGGED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 /// Maximum entries in [`LAST_LOGGED`].
-const LOGGED_MAX: usize = 1_000;
+const LOGGED_COMMANDS_MAX: usize = 1_000;
 
 impl Session {
     /// Records an unsupported command, and returns its error.
@@ -68,15 +68,16 @@ impl Session {
         }
 
         let now = Instant::now();
-        let mut logged = LAST_LOGGED.lock();
+        let mut last_logged = LAST_LOGGED.lock();
         // A faulty client may send a secret in place of a command name. So log the name only if it
         // is short and has no digits, unlike typical secrets.
-        let is_plain = name.len() <= 24
+        let is_safe_to_log = name.len() <= 24
             && name.bytes().all(|byte| b"._".contains(&byte) || byte.is_ascii_lowercase());
-        let name = if is_plain && logged.len() < LOGGED_MAX { name } else { command };
+        let name =
+            if is_safe_to_log && last_logged.len() < LOGGED_COMMANDS_MAX { name } else { command };
 
-        if logged.get(name).is_none_or(|last| now >= *last + LOG_INTERVAL) {
-            logged.insert(name.to_owned(), now);
+        if last_logged.get(name).is_none_or(|last| now >= *last + LOG_INTERVAL) {
+            last_logged.insert(name.to_owned(), now);
             warn!(
                 command = name,
                 library = self.library,

@@ -30,7 +30,7 @@ impl<'a> Arguments<'a> {
         self.rest.len()
     }
 
-    pub(super) fn value(&mut self) -> mlua::Result<Value> {
+    pub(super) fn next_value(&mut self) -> mlua::Result<Value> {
         self.consumed += 1;
         self.budget.spend(VALUE_STEPS).map(|()| self.rest.pop_front().unwrap_or_default())
     }
@@ -40,23 +40,25 @@ impl<'a> Arguments<'a> {
         bad_argument(self.lua, self.consumed.max(1), reason)
     }
 
-    pub(super) fn number(&mut self) -> mlua::Result<f64> {
-        let value = self.value()?;
+    pub(super) fn next_number(&mut self) -> mlua::Result<f64> {
+        let value = self.next_value()?;
         self.budget.spend(value.as_string().map_or(0, |text| text.as_bytes().len()))?;
         self.lua.coerce_number(value)?.ok_or_else(|| self.argument_error("number expected"))
     }
 
     /// Reads an optional count of at least `min`, which is also the default.
-    pub(super) fn count(&mut self, min: usize) -> mlua::Result<usize> {
+    pub(super) fn next_count(&mut self, min: usize) -> mlua::Result<usize> {
         if self.rest.front().is_none_or(Value::is_nil) {
-            return self.value().map(|_| min);
+            return self.next_value().map(|_| min);
         }
-        let number = Some(self.number()?).filter(|number| *number >= min as f64);
+        let number = Some(self.next_number()?).filter(|number| *number >= min as f64);
         number.map(|number| number as usize).ok_or_else(|| self.argument_error("out of range"))
     }
 
-    pub(super) fn text(&mut self) -> mlua::Result<LuaString> {
-        self.lua.coerce_string(self.value()?)?.ok_or_else(|| self.argument_error("string expected"))
+    pub(super) fn next_string(&mut self) -> mlua::Result<LuaString> {
+        self.lua
+            .coerce_string(self.next_value()?)?
+            .ok_or_else(|| self.argument_error("string expected"))
     }
 
     /// Appends a return value. Fails at [`RESULTS_MAX`].

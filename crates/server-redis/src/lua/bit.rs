@@ -29,8 +29,8 @@ const FUNCTIONS: [(&str, BitFunction); 11] = [
 ];
 
 /// Reads the next argument as a 32-bit integer: rounds it, and wraps it modulo 2^32.
-fn bits(arguments: &mut Arguments<'_>) -> mlua::Result<i32> {
-    Ok((arguments.number()?.round_ties_even() % 4_294_967_296.0) as i64 as i32)
+fn next_i32(arguments: &mut Arguments<'_>) -> mlua::Result<i32> {
+    Ok((arguments.next_number()?.round_ties_even() % 4_294_967_296.0) as i64 as i32)
 }
 
 pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
@@ -39,14 +39,14 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
         let budget = Rc::clone(budget);
         let call = move |lua: &Lua, values: MultiValue| {
             let mut arguments = Arguments::new(lua, &budget, values);
-            let first = bits(&mut arguments)?;
+            let first = next_i32(&mut arguments)?;
             match function {
                 BitFunction::Unary(operation) => Ok(operation(first)),
                 BitFunction::Shift(shift) => {
-                    Ok(shift(first, bits(&mut arguments)?.cast_unsigned()))
+                    Ok(shift(first, next_i32(&mut arguments)?.cast_unsigned()))
                 }
                 BitFunction::Variadic(operation) => (0..arguments.remaining())
-                    .try_fold(first, |result, _| Ok(operation(result, bits(&mut arguments)?))),
+                    .try_fold(first, |result, _| Ok(operation(result, next_i32(&mut arguments)?))),
             }
         };
         library.set(name, lua.create_function(call)?)?;
@@ -55,8 +55,8 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
     let budget = Rc::clone(budget);
     let hex = move |lua: &Lua, values: MultiValue| {
         let mut arguments = Arguments::new(lua, &budget, values);
-        let number = bits(&mut arguments)?;
-        let digits = if arguments.remaining() > 0 { bits(&mut arguments)? } else { 8 };
+        let number = next_i32(&mut arguments)?;
+        let digits = if arguments.remaining() > 0 { next_i32(&mut arguments)? } else { 8 };
         // A negative digit count selects uppercase digits.
         let mut text = if digits < 0 { format!("{number:08X}") } else { format!("{number:08x}") };
         Ok(text.split_off(8 - digits.unsigned_abs().min(8) as usize))

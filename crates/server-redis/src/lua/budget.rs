@@ -55,7 +55,7 @@ impl DisconnectFlag {
 }
 
 /// Returns this thread's CPU time.
-pub(crate) fn thread_time() -> Duration {
+pub(crate) fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
@@ -78,7 +78,7 @@ impl ScriptBudget {
             steps_left: Cell::new(SCRIPT_STEPS_MAX),
             copied_bytes_left: Cell::new(SCRIPT_COPIED_BYTES_MAX),
             reply_bytes_left: Cell::new(SCRIPT_ANSWER_BYTES_MAX),
-            cpu_time_at_start: thread_time(),
+            cpu_time_at_start: thread_cpu_time(),
             time_max: SCRIPT_TIME_MAX,
             next_check: Cell::new(Instant::now() + CPU_CHECK_INTERVAL),
             disconnect,
@@ -113,7 +113,7 @@ impl ScriptBudget {
 
     fn check_time(&self) -> mlua::Result<()> {
         thread_local!(static IS_LOWERED: Cell<bool> = const { Cell::new(false) });
-        let time = self.time();
+        let time = self.cpu_time_used();
         if time >= self.time_max {
             let detail = format!("ran for more than {} s", SCRIPT_TIME_MAX.as_secs_f32());
             return Err(self.exceed("SCRIPT_TIME_MAX", &detail));
@@ -138,8 +138,8 @@ impl ScriptBudget {
     }
 
     /// Returns the CPU time used so far.
-    pub(crate) fn time(&self) -> Duration {
-        thread_time().saturating_sub(self.cpu_time_at_start)
+    pub(crate) fn cpu_time_used(&self) -> Duration {
+        thread_cpu_time().saturating_sub(self.cpu_time_at_start)
     }
 
     /// Charges bytes before they are copied into Lua or out of it.

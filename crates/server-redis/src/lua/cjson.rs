@@ -19,7 +19,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
 
     let encode = move |lua: &Lua, value: Value| {
         let mut writer = Writer { json: Vec::new(), budget: &encode_budget };
-        writer.value(&value, 0)?;
+        writer.write_value(&value, 0)?;
         lua.create_string(writer.json)
     };
     cjson.set("encode", lua.create_function(encode)?)?;
@@ -28,8 +28,8 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
         let text = text.as_bytes();
         decode_budget.charge_copy(text.len())?;
         let mut reader = Reader { lua, budget: &decode_budget, text: &text, offset: 0 };
-        let value = reader.value(0)?;
-        if reader.rest().is_empty() { Ok(value) } else { Err(reader.expected("the end")) }
+        let value = reader.parse_value(0)?;
+        if reader.rest().is_empty() { Ok(value) } else { Err(reader.syntax_error("the end")) }
     };
     cjson.set("decode", lua.create_function(decode)?)?;
 
@@ -47,7 +47,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn expected(&self, description: &str) -> mlua::Error {
+    fn syntax_error(&self, description: &str) -> mlua::Error {
         mlua::Error::runtime(format!(
             "invalid JSON: expected {description} at character {}",
             self.offset + 1
@@ -62,24 +62,26 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes `word` if it comes next, and returns whether it did.
-    fn skip(&mut self, word: &str) -> bool {
+    fn try_consume(&mut self, word: &str) -> bool {
         let is_next = self.rest().starts_with(word.as_bytes());
         self.offset += if is_next { word.len() } else { 0 };
         is_next
     }
 
     fn expect(&mut self, word: &str) -> mlua::Result<()> {
-        if self.skip(word) { Ok(()) } else { Err(self.expected(word)) }
+        if self.try_consume(word) { Ok(()) } else { Err(self.syntax_error(word)) }
     }
 
-    fn value(&mut self, depth: usize) -> mlua::Result<Value> {
+    fn parse_value(&mut self, depth: usize) -> mlua::Result<Value> {
         self.budget.spend(VALUE_STEPS)?;
         let rest = self.rest();
         match rest.first() {
-            Some(b'"') => return self.string(),
-            Some(b'[' | b'{') if depth >= DEPTH_MAX => return Err(self.expected("fewer levels")),
-            Some(b'[') => return self.table(["[", "]"], depth + 1),
-            Some(b'{') => return self.table(["{", "}"], depth + 1),
+            Some(b'"') => return self.parse_string(),
+            Some(b'[' | b'{') if depth >= DEPTH_MAX => {
+                return Err(self.syntax_error("fewer levels"));
+            }
+            Some(b'[') => return self.parse_table(["[", "]"], depth + 1),
+            Some(b'{') => return self.parse_table(["{", "}"], depth + 1),
             _ => {}
         }
 
@@ -88,48 +90,48 @@ impl<'a> Reader<'a> {
         let value = match str::from_utf8(word).unwrap_or_default() {
             "null" => Value::NULL,
             word @ ("true" | "false") => Value::Boolean(word == "true"),
-            number => Value::Number(number.parse().map_err(|_| self.expected("a value"))?),
+            number => Value::Number(number.parse().map_err(|_| self.syntax_error("a value"))?),
         };
         self.offset += word.len();
         Ok(value)
     }
 
-    fn table(&mut self, [open, close]: [&str; 2], depth: usize) -> mlua::Result<Value> {
+    fn parse_table(&mut self, [open, close]: [&str; 2], depth: usize) -> mlua::Result<Value> {
         let table = self.lua.create_table()?;
         let mut count = 0;
         self.expect(open)?;
 
-        while !self.skip(close) {
+        while !self.try_consume(close) {
             if count > 0 {
                 self.expect(",")?;
             }
             count += 1;
             let key = match open {
-                "{" => self.string().and_then(|name| self.expect(":").map(|()| name))?,
+                "{" => self.parse_string().and_then(|name| self.expect(":").map(|()| name))?,
                 _ => Value::Integer(count),
             };
-            table.raw_set(key, self.value(depth)?)?;
+            table.raw_set(key, self.parse_value(depth)?)?;
         }
         Ok(Value::Table(table))
     }
 
-    fn string(&mut self) -> mlua::Result<Value> {
+    fn parse_string(&mut self) -> mlua::Result<Value> {
         self.expect("\"")?;
         let mut text = Vec::new();
-        while let Some(plain) = memchr::memchr2(b'"', b'\\', &self.text[self.offset..]) {
+        while let Some(plain_len) = memchr::memchr2(b'"', b'\\', &self.text[self.offset..]) {
             self.budget.spend(1)?;
-            text.extend_from_slice(&self.text[self.offset..][..plain]);
-            self.offset += plain + 1;
+            text.extend_from_slice(&self.text[self.offset..][..plain_len]);
+            self.offset += plain_len + 1;
             if self.text[self.offset - 1] == b'"' {
                 return self.lua.create_string(text).map(Value::String);
             }
 
-            let (letter, bytes) = unescape(&self.text[self.offset - 1..])
-                .ok_or_else(|| self.expected("an escape"))?;
-            text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
-            self.offset += bytes - 1;
+            let (character, escape_len) = unescape(&self.text[self.offset - 1..])
+                .ok_or_else(|| self.syntax_error("an escape"))?;
+            text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+            self.offset += escape_len - 1;
         }
-        Err(self.expected("the end of a text"))
+        Err(self.syntax_error("the end of a text"))
     }
 }
 
@@ -160,18 +162,18 @@ impl Writer<'_> {
         self.budget.append(&mut self.json, bytes)
     }
 
-    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+    fn write_value(&mut self, write_value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.spend(VALUE_STEPS)?;
-        match value {
+        match write_value {
             Value::Nil => self.put(b"null"),
             value if value.is_null() => self.put(b"null"),
             Value::Boolean(flag) => self.put(flag.to_string().as_bytes()),
             Value::Integer(number) => self.put(number.to_string().as_bytes()),
-            Value::Number(number) => self.number(*number),
-            Value::String(text) => self.text(&text.as_bytes()),
-            Value::Table(table) if depth < DEPTH_MAX => match self.length(table)? {
-                Some(length) => self.array(table, length, depth),
-                None => self.object(table, depth),
+            Value::Number(number) => self.write_number(*number),
+            Value::String(text) => self.write_string(&text.as_bytes()),
+            Value::Table(table) if depth < DEPTH_MAX => match self.array_length(table)? {
+                Some(length) => self.write_array(table, length, depth),
+                None => self.write_object(table, depth),
             },
             Value::Table(_) => Err(mlua::Error::runtime("Cannot serialise: too many levels")),
             other => {
@@ -181,17 +183,17 @@ impl Writer<'_> {
         }
     }
 
-    fn number(&mut self, number: f64) -> mlua::Result<()> {
-        if !number.is_finite() {
+    fn write_number(&mut self, write_number: f64) -> mlua::Result<()> {
+        if !write_number.is_finite() {
             return Err(mlua::Error::runtime("Cannot serialise number: must not be NaN or Inf"));
         }
         // Round to 14 significant digits, as Redis' cjson does, so that 0.1 + 0.2 is written as
         // 0.3.
-        let rounded = format!("{number:.13e}").parse().unwrap_or(number);
+        let rounded = format!("{write_number:.13e}").parse().unwrap_or(write_number);
         self.put(jeton_core::reply::format_float(rounded).as_bytes())
     }
 
-    fn text(&mut self, mut rest: &[u8]) -> mlua::Result<()> {
+    fn write_string(&mut self, mut rest: &[u8]) -> mlua::Result<()> {
         self.put(b"\"")?;
         let is_escaped = |byte: &u8| matches!(byte, b'"' | b'\\' | b'/' | 0..0x20 | 0x7f);
 
@@ -216,7 +218,7 @@ impl Writer<'_> {
 
     /// Returns the array length if all keys are positive integers. An empty table counts as an
     /// object.
-    fn length(&self, table: &Table) -> mlua::Result<Option<usize>> {
+    fn array_length(&self, table: &Table) -> mlua::Result<Option<usize>> {
         let mut length = 0;
         let mut count = 0;
         for pair in table.pairs::<Value, Value>() {
@@ -236,15 +238,15 @@ impl Writer<'_> {
         Ok((count > 0).then_some(length))
     }
 
-    fn array(&mut self, table: &Table, length: usize, depth: usize) -> mlua::Result<()> {
+    fn write_array(&mut self, table: &Table, length: usize, depth: usize) -> mlua::Result<()> {
         for index in 1..=length {
             self.put(if index == 1 { b"[" } else { b"," })?;
-            self.value(&table.raw_get(index)?, depth + 1)?;
+            self.write_value(&table.raw_get(index)?, depth + 1)?;
         }
         self.put(b"]")
     }
 
-    fn object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+    fn write_object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
         self.put(b"{")?;
         for (index, pair) in table.pairs::<Value, Value>().enumerate() {
             let (key, value) = pair?;
@@ -252,10 +254,10 @@ impl Writer<'_> {
                 self.put(b",")?;
             }
             match key {
-                Value::String(text) => self.text(&text.as_bytes())?,
+                Value::String(text) => self.write_string(&text.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
                     self.put(b"\"")?;
-                    self.value(&key, depth + 1)?;
+                    self.write_value(&key, depth + 1)?;
                     self.put(b"\"")?;
                 }
                 _ => {
@@ -264,7 +266,7 @@ impl Writer<'_> {
                 }
             }
             self.put(b":")?;
-            self.value(&value, depth + 1)?;
+            self.write_value(&value, depth + 1)?;
         }
         self.put(b"}")
     }

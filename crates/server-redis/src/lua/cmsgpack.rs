@@ -10,8 +10,8 @@ use super::values::VALUE_STEPS;
 pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] = &[
     ("pack", pack),
     ("unpack", |call| unpack(call, |_| Ok((0, 0)))),
-    ("unpack_one", |call| unpack(call, |call| Ok((1, call.count(0)?)))),
-    ("unpack_limit", |call| unpack(call, |call| Ok((call.count(0)?, call.count(0)?)))),
+    ("unpack_one", |call| unpack(call, |call| Ok((1, call.next_count(0)?)))),
+    ("unpack_limit", |call| unpack(call, |call| Ok((call.next_count(0)?, call.next_count(0)?)))),
 ];
 /// Maximum nesting of tables when packing. As in Redis, deeper tables are written as nil.
 const WRITTEN_DEPTH_MAX: usize = 16;
@@ -24,7 +24,7 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
 
     let mut packer = Packer { bytes: Vec::new(), budget: call.budget };
     while call.remaining() > 0 {
-        packer.value(&call.value()?, 0)?;
+        packer.write_value(&call.next_value()?, 0)?;
     }
     call.new_text(&packer.bytes)?.into_lua_multi(call.lua)
 }
@@ -46,7 +46,7 @@ impl Packer<'_> {
     /// Writes the header of a string, array or map. A length below `short_limit` is stored in the
     /// low bits of the marker `short`. A larger length follows the marker `long` as 16 bits, or
     /// `long + 1` as 32 bits.
-    fn length(
+    fn write_length(
         &mut self,
         len: usize,
         (short, short_limit): (u8, usize),
@@ -59,37 +59,38 @@ impl Packer<'_> {
         }
     }
 
-    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+    fn write_value(&mut self, write_value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.spend(VALUE_STEPS)?;
         // Markers: 0xc0 is nil, 0xc2 false and 0xc3 true. 0xa0, 0xd9 and 0xda begin strings.
-        match value {
+        match write_value {
             Value::Boolean(flag) => self.put(0xc2 + u8::from(*flag), 0, 0),
-            Value::Integer(number) => self.number(*number as f64),
-            Value::Number(number) => self.number(*number),
+            Value::Integer(number) => self.write_number(*number as f64),
+            Value::Number(number) => self.write_number(*number),
             Value::String(text) => {
                 match text.as_bytes().len() {
                     len @ 32..=0xff => self.put(0xd9, len as u64, 1)?,
-                    len => self.length(len, (0xa0, 32), 0xda)?,
+                    len => self.write_length(len, (0xa0, 32), 0xda)?,
                 }
                 self.budget.append(&mut self.bytes, &text.as_bytes())
             }
-            Value::Table(table) if depth < WRITTEN_DEPTH_MAX => self.table(table, depth + 1),
+            Value::Table(table) if depth < WRITTEN_DEPTH_MAX => self.write_table(table, depth + 1),
             _ => self.put(0xc0, 0, 0),
         }
     }
 
-    fn number(&mut self, number: f64) -> mlua::Result<()> {
-        let integer = i64::try_from(number as i128).ok().filter(|_| number.fract() == 0.0);
+    fn write_number(&mut self, write_number: f64) -> mlua::Result<()> {
+        let integer =
+            i64::try_from(write_number as i128).ok().filter(|_| write_number.fract() == 0.0);
         // Choose the shortest encoding. A small integer is its own marker. Otherwise 0xcc is
         // unsigned, 0xd0 signed, 0xca a 32-bit float, and 0xcb a 64-bit float.
         let (marker, integer, bits) = match integer {
             Some(integer @ -32..=127) => return self.put(integer as u8, 0, 0),
             Some(integer @ 0..) => (0xcc, integer, 64 - integer.leading_zeros()),
             Some(integer) => (0xd0, integer, 65 - integer.leading_ones()),
-            None if f64::from(number as f32) == number => {
-                return self.put(0xca, (number as f32).to_bits().into(), 4);
+            None if f64::from(write_number as f32) == write_number => {
+                return self.put(0xca, (write_number as f32).to_bits().into(), 4);
             }
-            None => return self.put(0xcb, number.to_bits(), 8),
+            None => return self.put(0xcb, write_number.to_bits(), 8),
         };
 
         // The markers for integers of 1, 2, 4 and 8 bytes are consecutive.
@@ -98,10 +99,10 @@ impl Packer<'_> {
     }
 
     /// Writes a table: as an array if its keys are `1..=n`, or else as a map.
-    fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+    fn write_table(&mut self, write_table: &Table, depth: usize) -> mlua::Result<()> {
         let mut count = 0;
         let mut highest = 0;
-        for pair in table.pairs::<Value, Value>() {
+        for pair in write_table.pairs::<Value, Value>() {
             self.budget.spend(VALUE_STEPS)?;
             let index = pair?.0.as_usize().filter(|index| *index > 0);
             count += 1;
@@ -109,13 +110,14 @@ impl Packer<'_> {
         }
 
         if count == highest {
-            self.length(count, (0x90, 16), 0xdc)?;
-            return (1..=count).try_for_each(|index| self.value(&table.raw_get(index)?, depth));
+            self.write_length(count, (0x90, 16), 0xdc)?;
+            return (1..=count)
+                .try_for_each(|index| self.write_value(&write_table.raw_get(index)?, depth));
         }
 
-        self.length(count, (0x80, 16), 0xde)?;
-        table.pairs::<Value, Value>().try_for_each(|pair| {
-            <[_; 2]>::from(pair?).iter().try_for_each(|part| self.value(part, depth))
+        self.write_length(count, (0x80, 16), 0xde)?;
+        write_table.pairs::<Value, Value>().try_for_each(|pair| {
+            <[_; 2]>::from(pair?).iter().try_for_each(|part| self.write_value(part, depth))
         })
     }
 }
@@ -125,7 +127,7 @@ fn unpack(
     call: &mut Arguments<'_>,
     read_range: fn(&mut Arguments<'_>) -> mlua::Result<(usize, usize)>,
 ) -> mlua::Result<MultiValue> {
-    let data = call.text()?;
+    let data = call.next_string()?;
     let (count, offset) = read_range(call)?;
     let data = data.as_bytes();
     let is_all = (count, offset) == (0, 0);
@@ -135,7 +137,7 @@ fn unpack(
     let mut unpacker = Unpacker { rest, call };
     let mut results = MultiValue::new();
     while !unpacker.rest.is_empty() && (is_all || results.len() < count) {
-        call.add_result(&mut results, unpacker.value(0)?)?;
+        call.add_result(&mut results, unpacker.read_value(0)?)?;
     }
 
     // A partial unpack first returns the offset of the next value, or -1 at the end.
@@ -158,21 +160,21 @@ impl<'a> Unpacker<'a> {
         taken.ok_or_else(|| caller_error(self.call.lua, "Missing bytes in input."))
     }
 
-    fn number(&mut self, bytes: u64) -> mlua::Result<u64> {
+    fn read_uint(&mut self, bytes: u64) -> mlua::Result<u64> {
         Ok(self.take(bytes)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
-    fn value(&mut self, depth: usize) -> mlua::Result<Value> {
+    fn read_value(&mut self, depth: usize) -> mlua::Result<Value> {
         self.call.budget.spend(VALUE_STEPS)?;
-        let marker = self.number(1)?;
+        let marker = self.read_uint(1)?;
 
         // Read the number that belongs to the marker: a length, or the bits of a numeric value.
         let number = match marker {
             0x80..=0x9f => marker & 15,
             0xa0..=0xbf => marker & 31,
-            0xca..=0xd3 => self.number(1 << (marker & 3))?,
-            0xd9..=0xdb => self.number(1 << (marker - 0xd9))?,
-            0xdc..=0xdf => self.number(2 << (marker & 1))?,
+            0xca..=0xd3 => self.read_uint(1 << (marker & 3))?,
+            0xd9..=0xdb => self.read_uint(1 << (marker - 0xd9))?,
+            0xdc..=0xdf => self.read_uint(2 << (marker & 1))?,
             _ => 0,
         };
 
@@ -194,9 +196,12 @@ impl<'a> Unpacker<'a> {
                 let table = self.call.lua.create_table()?;
                 let is_map = !(0x90..0xde).contains(&marker);
                 for index in 1..=number {
-                    let key =
-                        if is_map { self.value(depth + 1)? } else { Value::Number(index as f64) };
-                    table.raw_set(key, self.value(depth + 1)?)?;
+                    let key = if is_map {
+                        self.read_value(depth + 1)?
+                    } else {
+                        Value::Number(index as f64)
+                    };
+                    table.raw_set(key, self.read_value(depth + 1)?)?;
                 }
                 Value::Table(table)
             }

@@ -12,11 +12,11 @@ use super::budget::ScriptBudget;
 /// The chunk name of `globals.lua` in error messages.
 pub(super) const LIBRARY: &str = "library";
 /// Lua's out-of-memory message.
-const NO_MEMORY: &str = "not enough memory";
+const OUT_OF_MEMORY_MESSAGE: &str = "not enough memory";
 /// The steps charged for raising and catching one error.
 const ERROR_STEPS: usize = 200;
 /// The registry key that holds the value of a [`Rethrown`].
-const RETHROWN: &str = "rethrown";
+const RETHROWN_REGISTRY_KEY: &str = "rethrown";
 
 /// A placeholder error that carries a script's error through a Rust function. The actual error may
 /// be any Lua value, and waits in Lua's registry.
@@ -34,7 +34,7 @@ pub(super) fn to_script_error(
     budget.spend(ERROR_STEPS)?;
     let error = match &raised {
         Value::Error(error) => error,
-        Value::String(text) if *text == NO_MEMORY => return Err(budget.exceed_memory()),
+        Value::String(text) if *text == OUT_OF_MEMORY_MESSAGE => return Err(budget.exceed_memory()),
         _ => return Ok(raised),
     };
     if is_out_of_memory(error) {
@@ -47,7 +47,7 @@ pub(super) fn to_script_error(
     budget.charge_copy(text.len())?;
 
     if error.downcast_ref::<Rethrown>().is_some() {
-        return lua.named_registry_value(RETHROWN);
+        return lua.named_registry_value(RETHROWN_REGISTRY_KEY);
     }
     if let Some(error) = error.downcast_ref::<RedisError>() {
         return Ok(Value::Table(error_table(lua, &error.to_string())?));
@@ -81,7 +81,7 @@ pub(super) fn catch(
 
 /// Raises again a value that [`catch`] has caught.
 pub(super) fn rethrow(lua: &Lua, raised: Value) -> mlua::Error {
-    let stored = lua.set_named_registry_value(RETHROWN, raised);
+    let stored = lua.set_named_registry_value(RETHROWN_REGISTRY_KEY, raised);
     stored.err().unwrap_or_else(|| mlua::Error::external(Rethrown))
 }
 

@@ -56,7 +56,7 @@ pub(super) struct Matcher<'a> {
     /// also depends on the captures.
     memoizes: bool,
     depth: usize,
-    uncharged: usize,
+    uncharged_steps: usize,
 }
 
 impl<'a> Matcher<'a> {
@@ -67,8 +67,8 @@ impl<'a> Matcher<'a> {
         let memoizes = !pattern.windows(2).any(|pair| matches!(pair, [b'%', b'0'..=b'9']));
         let captures = Vec::new();
         let failures = Vec::new();
-        let uncharged = pattern.len();
-        Self { text, pattern, budget, captures, failures, memoizes, depth: 0, uncharged }
+        let uncharged_steps = pattern.len();
+        Self { text, pattern, budget, captures, failures, memoizes, depth: 0, uncharged_steps }
     }
 
     /// Returns the first match that begins at `from`, or later unless the pattern is anchored.
@@ -96,13 +96,13 @@ impl<'a> Matcher<'a> {
         &self.captures
     }
 
-    fn count(&mut self, steps: usize) -> Result<(), MatchError> {
-        self.uncharged += steps;
-        if self.uncharged < CHARGE_BATCH_STEPS { Ok(()) } else { self.charge() }
+    fn add_steps(&mut self, steps: usize) -> Result<(), MatchError> {
+        self.uncharged_steps += steps;
+        if self.uncharged_steps < CHARGE_BATCH_STEPS { Ok(()) } else { self.charge() }
     }
 
     fn charge(&mut self) -> Result<(), MatchError> {
-        let steps = std::mem::take(&mut self.uncharged);
+        let steps = std::mem::take(&mut self.uncharged_steps);
         self.budget.spend(steps).map_err(|error| MatchError::Budget(Box::new(error)))
     }
 
@@ -121,27 +121,29 @@ impl<'a> Matcher<'a> {
     fn match_items(&mut self, mut offset: usize, mut cursor: PatternCursor) -> MatchResult {
         let pattern = self.pattern;
         loop {
-            self.count(1)?;
+            self.add_steps(1)?;
             let after =
                 move |bytes: usize| PatternCursor { offset: cursor.offset + bytes, ..cursor };
             // Match the next item. `end` is the text offset after it, or `None` if it doesn't
             // match.
-            let (end, bytes) = match &pattern[cursor.offset..] {
+            let (end, item_len) = match &pattern[cursor.offset..] {
                 [] => return Ok(Some(offset)),
                 [b'$'] => return Ok((offset == self.text.len()).then_some(offset)),
-                [b'(', b')', ..] => return self.open(offset, after(2), Capture::Position(offset)),
-                [b'(', ..] => return self.open(offset, after(1), Capture::Open(offset)),
-                [b')', ..] => return self.close(offset, after(1)),
-                [b'%', b'b', open, close, ..] => (self.balanced(offset, *open, *close)?, 4),
+                [b'(', b')', ..] => {
+                    return self.open_capture(offset, after(2), Capture::Position(offset));
+                }
+                [b'(', ..] => return self.open_capture(offset, after(1), Capture::Open(offset)),
+                [b')', ..] => return self.close_capture(offset, after(1)),
+                [b'%', b'b', open, close, ..] => (self.match_balanced(offset, *open, *close)?, 4),
                 [b'%', b'b', ..] => return Err(MatchError::Pattern("unbalanced pattern")),
                 [b'%', b'f', rest @ ..] => {
                     if rest.first() != Some(&b'[') {
                         return Err(MatchError::Pattern("missing '[' after '%f' in pattern"));
                     }
                     let set = class_at(rest)?;
-                    (self.frontier(offset, set)?, 2 + set.len())
+                    (self.match_frontier(offset, set)?, 2 + set.len())
                 }
-                [b'%', digit @ b'0'..=b'9', ..] => (self.reference(offset, *digit)?, 2),
+                [b'%', digit @ b'0'..=b'9', ..] => (self.match_back_reference(offset, *digit)?, 2),
                 rest => {
                     let class = class_at(rest)?;
                     let matches_class = self.matches_class(offset, class)?;
@@ -164,29 +166,29 @@ impl<'a> Matcher<'a> {
 
             let Some(end) = end else { return Ok(None) };
             offset = end;
-            cursor = after(bytes);
+            cursor = after(item_len);
         }
     }
 
     /// Returns whether the byte at `offset` belongs to `class`.
     fn matches_class(&mut self, offset: usize, class: &[u8]) -> Result<bool, MatchError> {
-        self.count(1 + class.len() / 4)?;
+        self.add_steps(1 + class.len() / 4)?;
         Ok(offset < self.text.len() && is_in_class(self.text[offset], class))
     }
 
     /// Matches a greedy repetition (`*` or `+`).
     fn match_greedy(&mut self, from: usize, class: &[u8], next: PatternCursor) -> MatchResult {
-        let failed = self.known_failures(next);
+        let failing_offsets = self.known_failures(next);
         let mut end = from;
-        if failed.start <= from && from < failed.end {
+        if failing_offsets.start <= from && from < failing_offsets.end {
             return Ok(None);
         }
 
         // Consume as many bytes as possible, but stop before offsets that are known to fail.
         let mut known_end = 0;
         while self.matches_class(end, class)? {
-            if end + 1 == failed.start {
-                known_end = failed.end;
+            if end + 1 == failing_offsets.start {
+                known_end = failing_offsets.end;
                 break;
             }
             end += 1;
@@ -205,9 +207,9 @@ impl<'a> Matcher<'a> {
 
     /// Matches a lazy repetition (`-`).
     fn match_lazy(&mut self, from: usize, class: &[u8], next: PatternCursor) -> MatchResult {
-        let failed = self.known_failures(next);
+        let failing_offsets = self.known_failures(next);
         let mut offset = from;
-        while offset < failed.start || failed.end <= offset {
+        while offset < failing_offsets.start || failing_offsets.end <= offset {
             if let Some(end) =
                 self.match_rest(offset, PatternCursor { repeats: next.repeats + 1, ..next })?
             {
@@ -218,7 +220,7 @@ impl<'a> Matcher<'a> {
             }
             offset += 1;
         }
-        self.record_failure(next, from.min(failed.start)..failed.end)
+        self.record_failure(next, from.min(failing_offsets.start)..failing_offsets.end)
     }
 
     fn known_failures(&self, cursor: PatternCursor) -> Range<usize> {
@@ -236,7 +238,12 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    fn open(&mut self, offset: usize, next: PatternCursor, capture: Capture) -> MatchResult {
+    fn open_capture(
+        &mut self,
+        offset: usize,
+        next: PatternCursor,
+        capture: Capture,
+    ) -> MatchResult {
         if self.captures.len() == CAPTURES_MAX {
             return Err(MatchError::Pattern("too many captures"));
         }
@@ -249,7 +256,7 @@ impl<'a> Matcher<'a> {
         Ok(matched)
     }
 
-    fn close(&mut self, offset: usize, next: PatternCursor) -> MatchResult {
+    fn close_capture(&mut self, offset: usize, next: PatternCursor) -> MatchResult {
         for index in (0..self.captures.len()).rev() {
             let Capture::Open(start) = self.captures[index] else { continue };
             self.captures[index] = Capture::Text(start, offset);
@@ -263,14 +270,14 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a balanced pair, `%bxy`.
-    fn balanced(&mut self, from: usize, open: u8, close: u8) -> MatchResult {
+    fn match_balanced(&mut self, from: usize, open: u8, close: u8) -> MatchResult {
         if self.text.get(from) != Some(&open) {
             return Ok(None);
         }
 
         let mut depth = 1_usize;
         for offset in from + 1..self.text.len() {
-            self.count(1)?;
+            self.add_steps(1)?;
             if self.text[offset] == close {
                 depth -= 1;
                 if depth == 0 {
@@ -284,21 +291,21 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a frontier, `%f[set]`. The text is treated as surrounded by zero bytes.
-    fn frontier(&mut self, offset: usize, set: &[u8]) -> MatchResult {
-        self.count(set.len() / 2)?;
+    fn match_frontier(&mut self, offset: usize, set: &[u8]) -> MatchResult {
+        self.add_steps(set.len() / 2)?;
         let before = offset.checked_sub(1).map_or(0, |before| self.text[before]);
         let current = self.text.get(offset).copied().unwrap_or(0);
         Ok((!is_in_class(before, set) && is_in_class(current, set)).then_some(offset))
     }
 
     /// Matches a back reference, `%1` to `%9`.
-    fn reference(&mut self, offset: usize, digit: u8) -> MatchResult {
+    fn match_back_reference(&mut self, offset: usize, digit: u8) -> MatchResult {
         let index = digit.checked_sub(b'1').map(usize::from);
         match index.and_then(|index| self.captures.get(index).copied()) {
             None | Some(Capture::Open(_)) => Err(MatchError::Pattern("invalid capture index")),
             Some(Capture::Position(_)) => Ok(None),
             Some(Capture::Text(start, end)) => {
-                self.count((end - start) / BYTES_PER_STEP)?;
+                self.add_steps((end - start) / BYTES_PER_STEP)?;
                 let is_same = self.text[offset..].starts_with(&self.text[start..end]);
                 Ok(is_same.then_some(offset + end - start))
             }

@@ -12,7 +12,7 @@ use super::errors::{bad_argument, caller_error, catch, rethrow};
 use super::matcher::{BYTES_PER_STEP, Capture, MatchError, Matcher};
 
 /// `find` does a plain search if the pattern has none of these characters.
-const SPECIALS: &[u8] = b"^$*+?.([%-";
+const SPECIAL_CHARACTERS: &[u8] = b"^$*+?.([%-";
 
 /// State shared by the pattern functions.
 pub(super) struct Patterns {
@@ -60,11 +60,11 @@ impl Patterns {
         let from = if first < 0 { first + len } else { first - 1 }.clamp(0, len) as usize;
 
         let is_plain = || {
-            args.values.get(3).is_some_and(is_true)
+            args.values.get(3).is_some_and(is_truthy)
                 || !pattern
                     .iter()
                     .take_while(|byte| **byte != 0)
-                    .any(|byte| SPECIALS.contains(byte))
+                    .any(|byte| SPECIAL_CHARACTERS.contains(byte))
         };
         if is_find && is_plain() {
             let found = memchr::memmem::find(&text[from..], pattern);
@@ -135,21 +135,21 @@ impl Patterns {
         let mut matcher = Matcher::new(text, pattern, &self.budget);
         let mut result = Vec::new();
         let mut count = 0;
-        let mut copied = 0;
+        let mut copied_to = 0;
         let mut from = 0;
 
         while count < count_max && (count == 0 || !is_anchored) {
             let Some(found) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
                 break;
             };
-            self.budget.append(&mut result, &text[copied..found.range.start])?;
+            self.budget.append(&mut result, &text[copied_to..found.range.start])?;
             self.replace(&found, &replacement, &mut result)?;
             count += 1;
-            copied = found.range.end;
-            from = copied + usize::from(found.range.is_empty());
+            copied_to = found.range.end;
+            from = copied_to + usize::from(found.range.is_empty());
         }
 
-        self.budget.append(&mut result, &text[copied..])?;
+        self.budget.append(&mut result, &text[copied_to..])?;
         (lua.create_string(result)?, count).into_lua_multi(lua)
     }
 
@@ -176,7 +176,7 @@ impl Patterns {
         let value =
             catch(lua, budget, &self.pcall, call?)?.map_err(|raised| rethrow(lua, raised))?;
         // A replacement of `nil` or `false` keeps the matched text.
-        if !is_true(&value) {
+        if !is_truthy(&value) {
             return budget.append(result, &found.text[found.range.clone()]);
         }
 
@@ -279,7 +279,7 @@ struct Arguments<'a> {
 impl Arguments<'_> {
     fn text(&self, number: usize) -> mlua::Result<LuaString> {
         let value = self.values.get(number - 1).cloned().unwrap_or(Value::Nil);
-        self.lua.coerce_string(value)?.ok_or_else(|| self.expected(number, "string"))
+        self.lua.coerce_string(value)?.ok_or_else(|| self.type_error(number, "string"))
     }
 
     fn integer(&self, number: usize) -> mlua::Result<Option<i64>> {
@@ -287,10 +287,10 @@ impl Arguments<'_> {
             return Ok(None);
         };
         let found = self.lua.coerce_number(value.clone())?;
-        Ok(Some(found.ok_or_else(|| self.expected(number, "number"))? as i64))
+        Ok(Some(found.ok_or_else(|| self.type_error(number, "number"))? as i64))
     }
 
-    fn expected(&self, number: usize, kind: &str) -> mlua::Error {
+    fn type_error(&self, number: usize, kind: &str) -> mlua::Error {
         let got = type_name(self.values.get(number - 1));
         bad_argument(self.lua, number, &format!("{kind} expected, got {got}"))
     }
@@ -300,7 +300,7 @@ fn without_anchor(pattern: &[u8]) -> (&[u8], bool) {
     pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
 }
 
-fn is_true(value: &Value) -> bool {
+fn is_truthy(value: &Value) -> bool {
     !matches!(value, Value::Nil | Value::Boolean(false))
 }
 

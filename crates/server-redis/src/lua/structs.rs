@@ -81,7 +81,7 @@ impl<'a> Layout<'a> {
     }
 
     /// Converts between this layout's byte order and little-endian.
-    fn ordered(&self, mut bytes: Vec<u8>) -> Vec<u8> {
+    fn convert_byte_order(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if self.is_big_endian {
             bytes.reverse();
         }
@@ -90,7 +90,7 @@ impl<'a> Layout<'a> {
 }
 
 fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    let format = call.text()?.as_bytes().to_vec();
+    let format = call.next_string()?.as_bytes().to_vec();
     let mut packed = Vec::new();
     let mut layout = Layout::new(&format, call)?;
 
@@ -98,20 +98,20 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
         call.budget.append(&mut packed, &[0; INTEGER_BYTES_MAX][..padding])?;
         let part = match letter {
             b'x' => vec![0],
-            b's' => [&call.text()?.as_bytes()[..], &[0]].concat(),
-            b'c' if bytes == 0 => call.text()?.as_bytes().to_vec(),
+            b's' => [&call.next_string()?.as_bytes()[..], &[0]].concat(),
+            b'c' if bytes == 0 => call.next_string()?.as_bytes().to_vec(),
             b'c' => {
-                let start = call.text()?.as_bytes().get(..bytes).map(<[u8]>::to_vec);
+                let start = call.next_string()?.as_bytes().get(..bytes).map(<[u8]>::to_vec);
                 start.ok_or_else(|| call.argument_error("string too short"))?
             }
             _ => {
-                let bits = match (letter, call.number()?) {
+                let bits = match (letter, call.next_number()?) {
                     (b'f', number) => (number as f32).to_bits().into(),
                     (b'd', number) => number.to_bits(),
                     (_, number) => number as i128 as u64,
                 };
                 let little_endian = bits.to_le_bytes().into_iter().chain(std::iter::repeat(0));
-                layout.ordered(little_endian.take(bytes).collect())
+                layout.convert_byte_order(little_endian.take(bytes).collect())
             }
         };
         call.budget.append(&mut packed, &part)?;
@@ -121,9 +121,9 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
 }
 
 fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    let format = call.text()?;
-    let data = call.text()?;
-    let mut offset = call.count(1)? - 1;
+    let format = call.next_string()?;
+    let data = call.next_string()?;
+    let mut offset = call.next_count(1)? - 1;
     let format = format.as_bytes();
     let data = data.as_bytes();
 
@@ -149,7 +149,7 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
             b'x' => continue,
             b's' => call.new_text(&part[..bytes - 1])?,
             b'c' => call.new_text(part)?,
-            _ => Value::Number(number(letter, &layout.ordered(part.to_vec()))),
+            _ => Value::Number(decode_number(letter, &layout.convert_byte_order(part.to_vec()))),
         };
         call.add_result(&mut results, value)?;
     }
@@ -159,7 +159,7 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     Ok(results)
 }
 
-fn number(letter: u8, little_endian: &[u8]) -> f64 {
+fn decode_number(letter: u8, little_endian: &[u8]) -> f64 {
     let bits = little_endian.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
     let unused = 64 - 8 * little_endian.len().min(8);
     match letter {
@@ -172,7 +172,7 @@ fn number(letter: u8, little_endian: &[u8]) -> f64 {
 }
 
 fn size(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    let format = call.text()?.as_bytes().to_vec();
+    let format = call.next_string()?.as_bytes().to_vec();
     let mut size = 0;
     let mut layout = Layout::new(&format, call)?;
     while let Some(item) = layout.next(size, call)? {

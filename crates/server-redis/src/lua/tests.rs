@@ -6,11 +6,11 @@ use super::*;
 
 /// A CPU time limit that no test reaches, even on a slow machine. Only the step and byte limits can
 /// then stop a script.
-const AMPLE_TIME: Duration = Duration::from_secs(600);
+const AMPLE_TIME_LIMIT: Duration = Duration::from_secs(600);
 
 fn interpreter(budget: &Rc<ScriptBudget>) -> Interpreter {
-    let last: CommandCallback = Rc::new(|words| Ok(RedisAnswer::text(words.last())));
-    Interpreter::new(budget, &last).unwrap()
+    let echo_last_argument: CommandCallback = Rc::new(|words| Ok(RedisAnswer::text(words.last())));
+    Interpreter::new(budget, &echo_last_argument).unwrap()
 }
 
 fn script(text: &str) -> Script {
@@ -37,7 +37,7 @@ fn run_with_limits(steps: usize, time: Duration, text: &str) -> String {
 }
 
 fn run(text: &str) -> String {
-    run_with_limits(budget::SCRIPT_STEPS_MAX, AMPLE_TIME, text)
+    run_with_limits(budget::SCRIPT_STEPS_MAX, AMPLE_TIME_LIMIT, text)
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn cjson_encodes_and_decodes() {
 const LARGE: &str = "local s, t = ('0'):rep(1024):rep(4096), {} for i = 1, 100 do t[i] = s end ";
 
 /// Returns Lua code for a table with 30 elements and a length of half a billion.
-fn sparse() -> String {
+fn sparse_table_code() -> String {
     let entries: Vec<_> = (0..30).map(|power| format!("[{}] = 1", 1_u32 << power)).collect();
     format!("local t = {{{}}} ", entries.join(", "))
 }
@@ -145,19 +145,23 @@ fn step_limit_stops_script_despite_pcall() {
         format!("{LARGE} return math.min(unpack(t))"),
         format!("{LARGE} return string.char(unpack(t))"),
         format!("{LARGE} return ('%d'):rep(100):format(unpack(t))"),
-        sparse() + "table.insert(t, 1, 1)",
-        sparse() + "table.remove(t, 1)",
-        sparse() + "table.remove(t, 2 ^ 32 + 1)",
-        sparse() + "table.sort(t, rawequal)",
-        sparse() + "table.foreachi(t, redis.log)",
+        sparse_table_code() + "table.insert(t, 1, 1)",
+        sparse_table_code() + "table.remove(t, 1)",
+        sparse_table_code() + "table.remove(t, 2 ^ 32 + 1)",
+        sparse_table_code() + "table.sort(t, rawequal)",
+        sparse_table_code() + "table.foreachi(t, redis.log)",
     ] {
         let start = &text[text.len().saturating_sub(100)..];
-        assert_eq!(run_with_limits(200_000, AMPLE_TIME, &text), "SCRIPT_STEPS_MAX", "{start}");
+        assert_eq!(
+            run_with_limits(200_000, AMPLE_TIME_LIMIT, &text),
+            "SCRIPT_STEPS_MAX",
+            "{start}"
+        );
     }
 }
 
 #[test]
-fn time_limit_promptly_stops_uncounted_work() {
+fn time_limit_stops_slow_instructions_that_cost_few_steps() {
     for (byte, work) in [
         (0, "if s < s then end"),
         (b'0', "n = s + 1"),
@@ -209,7 +213,7 @@ fn byte_limits_stop_script_despite_pcall() {
 
 #[test]
 fn interpreter_shares_budget_and_caches_compiled_scripts() {
-    let budget = Rc::new(ScriptBudget::with_limits(200_000, AMPLE_TIME));
+    let budget = Rc::new(ScriptBudget::with_limits(200_000, AMPLE_TIME_LIMIT));
     let interpreter = interpreter(&budget);
 
     // Compiling this script costs half of the budget, so repeating it works only if it is cached.
@@ -219,9 +223,9 @@ fn interpreter_shares_budget_and_caches_compiled_scripts() {
     }
 
     // The remaining budget is enough for one run of this loop, but not for two.
-    let half = script("for _ = 1, 60000 do end");
-    assert_eq!(interpreter.run(&half), RedisAnswer::Nil);
-    interpreter.run(&half);
+    let busy_loop = script("for _ = 1, 60000 do end");
+    assert_eq!(interpreter.run(&busy_loop), RedisAnswer::Nil);
+    interpreter.run(&busy_loop);
     assert_eq!(budget.refusal().and_then(RedisError::limit), Some("SCRIPT_STEPS_MAX"));
 }
 
@@ -236,16 +240,16 @@ fn budget_can_run_out_at_any_step() {
 
     // Raise the limit until the script completes. Each earlier run must report the step limit.
     let mut steps = 0;
-    while run_with_limits(steps, AMPLE_TIME, text) == "SCRIPT_STEPS_MAX" {
+    while run_with_limits(steps, AMPLE_TIME_LIMIT, text) == "SCRIPT_STEPS_MAX" {
         steps += BUDGET_CHECK_INTERVAL as usize;
     }
 
     assert!(full_reply.starts_with("List") && steps > 1_000, "{full_reply} after {steps}");
-    assert_eq!(run_with_limits(steps, AMPLE_TIME, text), full_reply);
+    assert_eq!(run_with_limits(steps, AMPLE_TIME_LIMIT, text), full_reply);
 }
 
 #[test]
-fn everyday_patterns_work_on_the_largest_values() {
+fn common_patterns_on_largest_values_stay_within_step_limit() {
     for (text, expected) in [
         ("#(' ' .. x .. ' '):match('^%s*(.-)%s*$')", "262000"),
         ("#('a' .. blanks .. 'b'):match('^%s*(.-)%s*$')", "262002"),
@@ -260,7 +264,7 @@ fn everyday_patterns_work_on_the_largest_values() {
     ] {
         let text = format!("local x, blanks = ('x'):rep(262000), (' '):rep(262000) return {text}");
         assert_eq!(
-            run_with_limits(budget::SCRIPT_STEPS_MAX / 4, AMPLE_TIME, &text),
+            run_with_limits(budget::SCRIPT_STEPS_MAX / 4, AMPLE_TIME_LIMIT, &text),
             expected,
             "{text}"
         );
@@ -268,21 +272,21 @@ fn everyday_patterns_work_on_the_largest_values() {
 }
 
 #[test]
-fn patterns_behave_as_those_of_lua() {
+fn random_patterns_give_same_results_as_builtin_lua() {
     let seeds = std::env::var("JETON_PATTERN_SEEDS").map_or(3, |count| count.parse().unwrap());
     for seed in 1..=seeds {
         let text = include_str!("random_patterns.lua").replace("SEED", &(seed * 7_919).to_string());
         let lua = Lua::new();
         let expected: Vec<LuaString> = lua.load(&text).set_name(CHUNK_NAME).call(()).unwrap();
 
-        let budget = Rc::new(ScriptBudget::with_limits(usize::MAX, AMPLE_TIME));
+        let budget = Rc::new(ScriptBudget::with_limits(usize::MAX, AMPLE_TIME_LIMIT));
         let reply = interpreter(&budget).run(&script(&text));
-        let RedisAnswer::List(found) = reply else { panic!("seed {seed}: {reply:?}") };
+        let RedisAnswer::List(actual) = reply else { panic!("seed {seed}: {reply:?}") };
 
-        assert_eq!(found.len(), expected.len());
-        for (found, expected) in found.iter().zip(expected) {
+        assert_eq!(actual.len(), expected.len());
+        for (actual, expected) in actual.iter().zip(expected) {
             let expected = RedisAnswer::Text(expected.as_bytes().to_vec().into());
-            assert_eq!(*found, expected, "seed {seed}");
+            assert_eq!(*actual, expected, "seed {seed}");
         }
     }
 }

@@ -27,7 +27,9 @@ use jeton_wire::resp::REQUEST_BYTES_MAX;
 use super::{Item, Job};
 use crate::command_table;
 use crate::errors::failure_to_error;
-use crate::lua::{CommandCallback, Interpreter, SLOW_SCRIPT_THRESHOLD, ScriptBudget, thread_time};
+use crate::lua::{
+    CommandCallback, Interpreter, SLOW_SCRIPT_THRESHOLD, ScriptBudget, thread_cpu_time,
+};
 use crate::proposal::{GuardedResult, random};
 use crate::time::{time_reply, unique_micros};
 
@@ -52,10 +54,10 @@ pub(super) struct Batch {
     pub(super) guards: Vec<RedisKeyGuard>,
     pub(super) steps: Vec<RedisCommand>,
     /// Processor time that the tenant is charged for.
-    pub(super) time: Duration,
+    pub(super) charged_cpu_time: Duration,
     /// Size-limit errors that scripts caught instead of returning them. They still count in the
     /// metrics.
-    pub(super) swallowed: Vec<RedisError>,
+    pub(super) caught_refusals: Vec<RedisError>,
     /// Whether a collection changed while its pages were being read. The jobs must then run again.
     pub(super) is_torn: bool,
 }
@@ -77,7 +79,7 @@ struct BatchState {
     /// The last size refusal that the current script has received.
     refusal: Option<RedisError>,
     /// Size refusals that the current job's scripts caught and did not return.
-    swallowed: Vec<RedisError>,
+    caught_refusals: Vec<RedisError>,
 }
 
 impl Batch {
@@ -86,12 +88,12 @@ impl Batch {
         let state = Rc::new(RefCell::new(BatchState::new(draft)));
         let mut batch = Self::default();
         let mut step_count = 0;
-        let started = thread_time();
+        let started = thread_cpu_time();
 
         for job in jobs {
             let budget = Rc::new(ScriptBudget::new(job.disconnect.clone()));
             let result = run_job(&state, job, &budget);
-            batch.time += budget.time().saturating_sub(FREE_CPU_TIME);
+            batch.charged_cpu_time += budget.cpu_time_used().saturating_sub(FREE_CPU_TIME);
 
             let mut state = state.borrow_mut();
             let is_first = batch.replies.is_empty();
@@ -115,7 +117,7 @@ impl Batch {
             batch.replies.push(Ok(replies));
             batch.reply_bytes += budget.reply_bytes();
             batch.guards = guards;
-            batch.swallowed.append(&mut state.swallowed);
+            batch.caught_refusals.append(&mut state.caught_refusals);
 
             // Drop the steps if they changed nothing, to save a log entry. This is common when
             // clients repeatedly try to take a lock that is held.
@@ -123,12 +125,12 @@ impl Batch {
 
             // End the batch after a possible logout. If a later job saved the session again in the
             // same log entry, the logout would go unnoticed.
-            if state.draft.may_close_a_name() {
+            if state.draft.may_block_key_name() {
                 break;
             }
             if !is_small
                 || batch.reply_bytes >= BATCH_REPLY_BYTES_MAX
-                || thread_time() >= started + SLOW_SCRIPT_THRESHOLD
+                || thread_cpu_time() >= started + SLOW_SCRIPT_THRESHOLD
             {
                 break;
             }
@@ -168,7 +170,7 @@ fn run_job(
                 reply
             }
             Item::Script(script) => {
-                state.borrow_mut().begin(script.only_reads);
+                state.borrow_mut().begin_script(script.only_reads);
                 let reply = interpreter.run(script);
                 // An error that passes through Lua keeps only its text. If the script returned the
                 // refusal that it received, restore the original, which names the limit.
@@ -180,7 +182,7 @@ fn run_job(
                         refusal.into()
                     }
                     (reply, refusal) => {
-                        state.swallowed.extend(refusal);
+                        state.caught_refusals.extend(refusal);
                         reply
                     }
                 }
@@ -197,7 +199,7 @@ impl BatchState {
         let refusal = None;
         let is_full = false;
         let read_only = false;
-        let swallowed = Vec::new();
+        let caught_refusals = Vec::new();
         Self {
             draft,
             steps,
@@ -207,11 +209,11 @@ impl BatchState {
             read_only,
             time,
             refusal,
-            swallowed,
+            caught_refusals,
         }
     }
 
-    fn begin(&mut self, read_only: bool) {
+    fn begin_script(&mut self, read_only: bool) {
         self.read_only = read_only;
         self.time = None;
         self.refusal = None;
@@ -282,7 +284,7 @@ impl BatchState {
 
     /// Runs a command that a script calls.
     fn call(&mut self, words: &[Bytes], budget: &ScriptBudget) -> mlua::Result<RedisAnswer> {
-        let name = command_table::lower(&words[0][..words[0].len().min(128)]);
+        let name = command_table::to_lowercase(&words[0][..words[0].len().min(128)]);
         let Some(spec) = RedisCommandSpec::find(&name) else {
             return Ok(match (&*name, &words[1..]) {
                 ("time", []) => {
@@ -382,7 +384,7 @@ mod tests {
         Batch::run(Draft::new(NoKeys, UnixMs(1), Position::default()), &jobs)
     }
 
-    fn limits(batch: &Batch) -> Vec<Option<&str>> {
+    fn exceeded_limits(batch: &Batch) -> Vec<Option<&str>> {
         batch
             .replies
             .iter()
@@ -390,7 +392,7 @@ mod tests {
             .collect()
     }
 
-    const SMALL: &str = "return redis.call('INCR', 'hits')";
+    const SMALL_SCRIPT: &str = "return redis.call('INCR', 'hits')";
 
     #[test]
     fn large_job_runs_in_its_own_batch() {
@@ -402,17 +404,21 @@ mod tests {
             "redis.call('SETRANGE', 0, 250000, 'x') for i = 1, 9 do redis.call('COPY', 0, i) end",
         ] {
             // After a small job, the large job is deferred to the next batch.
-            let before = run(&[SMALL, large, SMALL]);
-            assert_eq!((limits(&before), before.steps.len()), (vec![None], 1), "{large}");
-            assert_eq!(before.guards.len(), 1);
+            let small_first = run(&[SMALL_SCRIPT, large, SMALL_SCRIPT]);
+            assert_eq!(
+                (exceeded_limits(&small_first), small_first.steps.len()),
+                (vec![None], 1),
+                "{large}"
+            );
+            assert_eq!(small_first.guards.len(), 1);
 
             // If the large job comes first, it runs, and ends the batch.
-            assert_eq!(limits(&run(&[large, SMALL])), [None], "{large}");
+            assert_eq!(exceeded_limits(&run(&[large, SMALL_SCRIPT])), [None], "{large}");
         }
     }
 
     #[test]
-    fn batch_limit_refuses_only_first_job_and_discards_its_writes() {
+    fn job_over_limit_is_deferred_or_refused_without_its_writes() {
         let copies = "redis.call('SETRANGE', 0, 250000, 'x') \
                       for i = 1, 99 do pcall(redis.pcall, 'COPY', 0, i) end";
         let replies = "redis.call('SETRANGE', 0, 250000, 'x') \
@@ -425,12 +431,16 @@ mod tests {
                 "SCRIPT_WRITTEN_BYTES_MAX",
             ),
         ] {
-            let before = run(&[SMALL, costly]);
-            assert_eq!((limits(&before), before.steps.len()), (vec![None], 1), "{costly}");
+            let small_first = run(&[SMALL_SCRIPT, costly]);
+            assert_eq!(
+                (exceeded_limits(&small_first), small_first.steps.len()),
+                (vec![None], 1),
+                "{costly}"
+            );
 
-            let alone = run(&[costly, SMALL]);
-            assert_eq!(limits(&alone), [Some(limit)]);
-            assert!(alone.steps.is_empty() && alone.guards.is_empty());
+            let costly_first = run(&[costly, SMALL_SCRIPT]);
+            assert_eq!(exceeded_limits(&costly_first), [Some(limit)]);
+            assert!(costly_first.steps.is_empty() && costly_first.guards.is_empty());
         }
     }
 

@@ -14,9 +14,9 @@ const TENANT_SCRIPTS_MAX: usize = 1_000;
 /// Maximum cached bytes per tenant.
 const TENANT_BYTES_MAX: usize = 16 << 20;
 /// Maximum cached bytes for all tenants together.
-const BYTES_MAX: usize = 64 << 20;
+const TOTAL_BYTES_MAX: usize = 64 << 20;
 /// The estimated memory use of a cache entry, not counting the script's source.
-const ENTRY_BYTES: usize = 256;
+const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// The texts of each tenant's scripts, by their digest.
 #[derive(Default)]
@@ -40,7 +40,7 @@ struct TenantScripts {
 impl TenantScripts {
     fn evict_oldest(&mut self) {
         let oldest = self.by_use.pop_first().and_then(|(_, digest)| self.by_digest.remove(&digest));
-        self.bytes -= oldest.map_or(0, |(_, text)| text.len() + ENTRY_BYTES);
+        self.bytes -= oldest.map_or(0, |(_, text)| text.len() + ENTRY_OVERHEAD_BYTES);
     }
 }
 
@@ -66,13 +66,13 @@ impl ScriptCache {
         self.change(tenant, |scripts| {
             scripts.by_digest.insert(Arc::clone(digest), (last_use, text.clone()));
             scripts.by_use.insert(last_use, Arc::clone(digest));
-            scripts.bytes += text.len() + ENTRY_BYTES;
+            scripts.bytes += text.len() + ENTRY_OVERHEAD_BYTES;
             while scripts.by_use.len() > TENANT_SCRIPTS_MAX || scripts.bytes > TENANT_BYTES_MAX {
                 scripts.evict_oldest();
             }
         });
 
-        while self.bytes > BYTES_MAX
+        while self.bytes > TOTAL_BYTES_MAX
             && let Some((_, largest)) = self.by_bytes.last().cloned()
         {
             self.change(&largest, TenantScripts::evict_oldest);
@@ -115,7 +115,7 @@ mod tests {
         cache.put(&tenant(0), &"lock".into(), b"return 1");
         for number in 1..4_096 {
             cache.put(&tenant(number), &"large".into(), &large);
-            assert!(cache.bytes <= BYTES_MAX);
+            assert!(cache.bytes <= TOTAL_BYTES_MAX);
         }
 
         assert_eq!(cache.bytes, cache.tenants.values().map(|scripts| scripts.bytes).sum::<usize>());

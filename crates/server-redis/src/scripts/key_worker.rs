@@ -65,7 +65,7 @@ impl KeySource for NodeKeys {
     }
 
     fn receivers(&self, message: &ChannelMessage) -> usize {
-        self.channels.receivers(&self.tenant, message)
+        self.channels.count_receivers(&self.tenant, message)
     }
 }
 
@@ -84,14 +84,14 @@ impl KeyWorker {
             let mut results =
                 results.unwrap_or_else(|error| vec![Err(error); jobs.len()]).into_iter();
 
-            let mut waiting = self.scripts.waiting.lock();
-            let Some(waiting) = waiting.get_mut(&self.queue_key) else { return };
+            let mut queues = self.scripts.queues.lock();
+            let Some(queue) = queues.get_mut(&self.queue_key) else { return };
             let reschedules_all = results.len() == 0;
             while (reschedules_all || results.len() > 0)
-                && let Some(next) = waiting.pop_front()
+                && let Some(next) = queue.pop_front()
             {
                 // Ignore a send error: the client may have disconnected.
-                let _ = next.results.send(results.by_ref().take(next.jobs.len()).collect());
+                let _ = next.result_sender.send(results.by_ref().take(next.jobs.len()).collect());
             }
         }
     }
@@ -99,19 +99,19 @@ impl KeyWorker {
     /// Returns the next queued jobs, and whether they may be relayed. They stay queued until they
     /// have results.
     fn next_jobs(&self) -> Option<(Arc<[Arc<Job>]>, bool)> {
-        let mut queues = self.scripts.waiting.lock();
-        let waiting = queues.get_mut(&self.queue_key)?;
+        let mut queues = self.scripts.queues.lock();
+        let queue = queues.get_mut(&self.queue_key)?;
         let now = Instant::now();
-        while let Some(expired) = waiting.pop_front_if(|first| first.jobs[0].deadline <= now) {
-            let _ = expired.results.send(vec![Err(queue_timeout_error())]);
+        while let Some(expired) = queue.pop_front_if(|first| first.jobs[0].deadline <= now) {
+            let _ = expired.result_sender.send(vec![Err(queue_timeout_error())]);
         }
 
-        let Some(first) = waiting.front() else {
+        let Some(first) = queue.front() else {
             queues.remove(&self.queue_key);
             return None;
         };
 
-        let jobs = || waiting.iter().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
+        let jobs = || queue.iter().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
         // A batch is proposed with its first job's permit. So a job that must be audited runs
         // alone, under its own permit.
         let batch_size = jobs().take_while(|job| !job.permit.is_audited()).count();
@@ -135,10 +135,10 @@ impl KeyWorker {
         let mut jobs = Arc::clone(jobs);
 
         // If a read barrier would be slow, the first attempt skips it and uses an estimated time.
-        let mut unconfirmed = self.estimated_time().await;
+        let mut estimated_now = self.estimated_time().await;
         loop {
-            let is_confirmed = unconfirmed.is_none();
-            let now = match unconfirmed.take() {
+            let has_read_barrier = estimated_now.is_none();
+            let now = match estimated_now.take() {
                 Some(now) => now,
                 None => catch_up(&self.services.node, Instant::now() + COMMAND_TIMEOUT)
                     .await
@@ -155,36 +155,38 @@ impl KeyWorker {
             }
 
             let now = now.plus(DurationMs(wait_started.elapsed().as_millis() as u64));
-            let Batch { replies, reply_bytes, guards, steps, swallowed, is_torn, .. } =
+            let Batch { replies, reply_bytes, guards, steps, caught_refusals, is_torn, .. } =
                 self.run_on_thread(permit, now, Arc::clone(&jobs)).await?;
 
             // Without a read barrier, the reads may be stale, and only the guards of a log entry
             // can detect that. If nothing is written, or a job failed, run again with a barrier.
-            let is_checked =
+            let entry_validates_reads =
                 !steps.is_empty() && replies.iter().all(|result| matches!(result, Ok(Some(_))));
-            if !is_confirmed && !is_checked {
+            if !has_read_barrier && !entry_validates_reads {
                 continue;
             }
 
             let mut memory = self.scripts.pinned.claim(Some(tenant));
-            let written = match memory.add(reply_bytes) {
+            let write_result = match memory.add(reply_bytes) {
                 Ok(()) if is_torn => Ok(false),
                 Ok(()) => self.write(&first.permit, now, guards, steps).await,
                 Err(error) => Err(error),
             };
 
             // `Ok(false)` is a conflict: a key that the jobs read has changed.
-            let error = match written {
+            let error = match write_result {
                 Ok(true) => {
                     let metrics = &self.services.metrics;
-                    swallowed.iter().for_each(|error| count_refusal(metrics, Some(tenant), error));
+                    caught_refusals
+                        .iter()
+                        .for_each(|error| count_refusal(metrics, Some(tenant), error));
                     return Ok(replies);
                 }
                 Ok(false) if Instant::now() >= first.deadline => {
                     let message = "TRYAGAIN other clients keep changing the keys of this script";
                     return Ok(vec![Err(RedisError::new(message))]);
                 }
-                Ok(false) if jobs.iter().any(|job| job.key() != self.queue_key.2) => {
+                Ok(false) if jobs.iter().any(|job| job.first_key() != self.queue_key.2) => {
                     return Ok(Vec::new());
                 }
                 Ok(false) if may_relay => {
@@ -230,12 +232,12 @@ impl KeyWorker {
         let is_torn = Arc::default();
         let keys = NodeKeys { node, tenant, db, now, channels, is_torn: Arc::clone(&is_torn) };
 
-        let (sender, done) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let run = move || {
             background::lower_priority();
             let batch =
                 Batch::run(Draft::new(keys, now, Position::default()).at_level(level), &jobs);
-            permit.release(batch.time);
+            permit.release(batch.charged_cpu_time);
             // Ignore a send error: the worker may have timed out.
             let _ = sender.send(Batch { is_torn: is_torn.load(Ordering::Relaxed), ..batch });
         };
@@ -244,7 +246,7 @@ impl KeyWorker {
             RedisError::new(&format!("ERR the node can't start a thread for the script: {error}"))
         })?;
 
-        let done = timeout(THREAD_TIMEOUT, done).await.map_err(|_| {
+        let thread_result = timeout(THREAD_TIMEOUT, receiver).await.map_err(|_| {
             let message = format!(
                 "ERR this script, or another one on its first key, has not ended after {} s \
                  (SCRIPT_TIME_MAX). Nothing was changed: divide the work among several calls",
@@ -252,7 +254,7 @@ impl KeyWorker {
             );
             RedisError::over_limit("SCRIPT_TIME_MAX", &message)
         })?;
-        done.map_err(|_| not_run_error())
+        thread_result.map_err(|_| not_run_error())
     }
 
     /// Proposes a batch's steps with its guards. If there are no steps, only checks the guards

@@ -70,9 +70,9 @@ pub(super) async fn send_to_leader(
         let results = results.filter(|results| (1..=jobs.len()).contains(&results.len()));
         results.ok_or(ProposeError::Unknown { why: "the leader's response can't be decoded" })
     });
-    let failed =
+    let fail_all_jobs =
         |error| vec![Err(failure_to_error(failures::from_propose_error(&error, None))); jobs.len()];
-    Some(results.unwrap_or_else(failed))
+    Some(results.unwrap_or_else(fail_all_jobs))
 }
 
 /// Returns whether a relayed call is meant for [`handle_call`].

@@ -16,9 +16,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 /// Maximum number of threads that run scripts at the same time.
-const THREADS: usize = 4;
+const SCRIPT_THREADS_MAX: usize = 4;
 /// Maximum threads per tenant.
-const TENANT_THREADS: usize = 2;
+const THREADS_PER_TENANT_MAX: usize = 2;
 /// Limits a tenant's slow scripts to a fraction of one core. Each second of CPU time adds this many
 /// seconds to the tenant's debt, which is repaid as time passes.
 const CPU_SHARE_DIVISOR: u32 = 3;
@@ -47,7 +47,7 @@ pub(super) struct ThreadPermit {
 
 impl Default for ScriptThreads {
     fn default() -> Self {
-        Self { free: Arc::new(Semaphore::new(THREADS)), shares: Mutex::default() }
+        Self { free: Arc::new(Semaphore::new(SCRIPT_THREADS_MAX)), shares: Mutex::default() }
     }
 }
 
@@ -67,8 +67,9 @@ impl ScriptThreads {
             sleep_until(repaid_at - BURST_ALLOWANCE).await;
         }
 
-        let thread = Arc::clone(&self.free).acquire_owned().await.expect("the semaphore stays open");
-        ThreadPermit { share, _permits: [tenant_permit, thread] }
+        let global_permit =
+            Arc::clone(&self.free).acquire_owned().await.expect("the semaphore stays open");
+        ThreadPermit { share, _permits: [tenant_permit, global_permit] }
     }
 
     fn share(&self, tenant: &TenantId) -> Arc<TenantShare> {
@@ -80,7 +81,7 @@ impl ScriptThreads {
         let now = Instant::now();
         // Remove the shares of tenants that are idle and have no debt.
         shares.retain(|_, share| Arc::strong_count(share) > 1 || *share.repaid_at.lock() > now);
-        let free = Arc::new(Semaphore::new(TENANT_THREADS));
+        let free = Arc::new(Semaphore::new(THREADS_PER_TENANT_MAX));
         let share = Arc::new(TenantShare { free, repaid_at: Mutex::new(now) });
         shares.insert(tenant.clone(), Arc::clone(&share));
         share

@@ -53,9 +53,9 @@ fn write_monitoring() -> ExitCode {
 
 /// Writes a page for each operation, and deletes the pages of removed operations.
 fn write_operations() -> ExitCode {
-    let faults = operations::validation_errors();
-    if !faults.is_empty() {
-        eprintln!("{}", faults.join("\n"));
+    let errors = operations::validation_errors();
+    if !errors.is_empty() {
+        eprintln!("{}", errors.join("\n"));
         return ExitCode::FAILURE;
     }
 

@@ -244,18 +244,21 @@ fn metric_queries(metric: &Metric) -> Vec<(String, String)> {
             // Some counters count the same events on every node, and must not be summed.
             let is_replicated = metric.help_text().contains("take the largest over the nodes");
             let aggregate = if is_replicated { "max" } else { "sum" };
-            let by = labels.join(", ");
+            let group_by = labels.join(", ");
             let legend =
                 if labels.is_empty() { "all nodes".to_owned() } else { format_legend(labels) };
             vec![(
-                format!("{aggregate} by ({by}) (rate({name}{CLUSTER_SELECTOR}[$__rate_interval]))"),
+                format!(
+                    "{aggregate} by ({group_by}) (rate({name}{CLUSTER_SELECTOR}[$__rate_interval]))"
+                ),
                 legend,
             )]
         }
         Type::Histogram => {
-            let by = [&["le"], *labels].concat().join(", ");
-            let rates =
-                format!("sum by ({by}) (rate({name}_bucket{CLUSTER_SELECTOR}[$__rate_interval]))");
+            let group_by = [&["le"], *labels].concat().join(", ");
+            let rates = format!(
+                "sum by ({group_by}) (rate({name}_bucket{CLUSTER_SELECTOR}[$__rate_interval]))"
+            );
             let quantile = |fraction: &str, label: &str| {
                 (
                     format!("histogram_quantile({fraction}, {rates})"),
@@ -338,14 +341,14 @@ pub fn dashboard() -> String {
         let metrics = METRICS.iter().filter(|metric| row_index(metric) == row);
         let mut row_panels: Vec<_> = metrics.map(metric_panel).collect();
         lay_out_panels(&mut row_panels, id + 1, top + 1);
-        let next = id + 1 + row_panels.len();
+        let next_id = id + 1 + row_panels.len();
 
         // Grafana runs no queries for a collapsed row until a user expands it.
         panels.push(json!({
             "id": id, "type": "row", "title": title, "collapsed": true, "panels": row_panels,
             "gridPos": { "h": 1, "w": 24, "x": 0, "y": top },
         }));
-        (id, top) = (next, top + 1);
+        (id, top) = (next_id, top + 1);
     }
 
     // These dashboard variables let the user choose the data source and the cluster.
@@ -404,7 +407,7 @@ pub fn alerts() -> String {
 }
 
 /// Returns the metric names that the rules use but that don't exist.
-pub fn unknown_names() -> Vec<String> {
+pub fn unknown_metric_names() -> Vec<String> {
     let identifiers =
         |text: &'static str| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let names = ALERTS.iter().flat_map(|alert| identifiers(alert.1));

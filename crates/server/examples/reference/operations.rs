@@ -27,7 +27,7 @@ pub use entry::Entry;
 /// The directory of the TOML files, relative to the repository root.
 pub const FOLDER: &str = "crates/server/examples/reference/operations";
 /// The command that regenerates the pages.
-pub const COMMAND: &str = "cargo run --example reference -- operations";
+pub const REGENERATE_COMMAND: &str = "cargo run --example reference -- operations";
 
 /// An operation of the public API.
 pub struct Operation {
@@ -86,7 +86,7 @@ pub fn pages(read_response: &dyn Fn(&str) -> Option<String>) -> BTreeMap<String,
         );
     }
 
-    pages.insert("README.md".to_owned(), page::index(&operations));
-    pages.insert("refusal.md".to_owned(), page::refusal(&operations));
+    pages.insert("README.md".to_owned(), page::render_index(&operations));
+    pages.insert("refusal.md".to_owned(), page::render_refusals(&operations));
     pages
 }

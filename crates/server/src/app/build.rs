@@ -50,14 +50,16 @@ impl App {
             }
         };
 
-        let client_error = |error| StartError::listen(config.client_listen, "client_listen", error);
-        let peer_error = |error| StartError::listen(config.peer_listen, "peer_listen", error);
+        let client_error =
+            |error| StartError::from_listen_error(config.client_listen, "client_listen", error);
+        let peer_error =
+            |error| StartError::from_listen_error(config.peer_listen, "peer_listen", error);
         // Bind both ports first, so that a port conflict is reported before the data directory is
         // opened.
         let mut client_addr = config.client_listen;
         let mut peer_addr = config.peer_listen;
         let mut socket = None;
-        let mut peers = None;
+        let mut peer_listener = None;
         if simulated.is_none() {
             let bound = accept::bind(client_addr).map_err(client_error)?;
             client_addr = bound.local_addr().map_err(client_error)?;
@@ -65,10 +67,10 @@ impl App {
             let listener = accept::bind(peer_addr).and_then(accept::listen);
             let listener = listener.map_err(peer_error)?;
             peer_addr = listener.local_addr().map_err(peer_error)?;
-            peers = Some(listener);
+            peer_listener = Some(listener);
         }
 
-        let mut node_config = config.node(client_addr, peer_addr);
+        let mut node_config = config.node_config(client_addr, peer_addr);
         if !config.encryption_keys.is_empty() {
             node_config.encryption_keys =
                 config::encryption_keys::read(&config.encryption_keys).await?;
@@ -79,11 +81,10 @@ impl App {
 
         let metrics = Arc::new(Metrics { started: clock.wall(), ..Metrics::default() });
         let keys = node_config.encryption_keys.clone();
-        let backups = Backups::new(&config.backups(), &config.data_dir, keys, &metrics).map_err(
-            |(key, problem)| config::ConfigError::Invalid {
+        let backups = Backups::new(&config.backup_settings(), &config.data_dir, keys, &metrics)
+            .map_err(|(key, problem)| config::ConfigError::Invalid {
                 faults: vec![config::Fault { key, problem }],
-            },
-        )?;
+            })?;
 
         // Export these counters from the start, so that alerts see their first increase.
         metrics.events.register(&["integrity", "reuse"]);
@@ -92,18 +93,18 @@ impl App {
         let days = Some(config.login_history_days).filter(|days| *days > 0 && simulated.is_none());
         let history = days.map(|days| {
             let clock = Arc::clone(&clock);
-            let lost = Arc::clone(&metrics.login_events_lost);
-            Arc::new(History::new(&config.data_dir, days, clock, lost))
+            let lost_events_counter = Arc::clone(&metrics.login_events_lost);
+            Arc::new(History::new(&config.data_dir, days, clock, lost_events_counter))
         });
         let events = Arc::new(EventFanout { log, history, ..EventFanout::default() });
 
         let seams = Seams {
             events: Some(events.clone()),
-            peer_listener: peers,
+            peer_listener,
             tls: certificates.peer(),
             ..seams
         };
-        let starting = Node::begin(node_config, seams).await?;
+        let starting_node = Node::begin(node_config, seams).await?;
 
         // The data directory is now locked by this process, so it is safe to delete files in it.
         if simulated.is_none() {
@@ -113,9 +114,10 @@ impl App {
             }
         }
 
-        let audit = open_audit_log(&config, starting.disk().as_ref(), &metrics, &clock)?;
-        let lost = Arc::clone(&metrics.spans_lost);
-        let spans = collector.map(|target| SpanExporter::new(target, Arc::clone(&clock), lost));
+        let audit = open_audit_log(&config, starting_node.disk().as_ref(), &metrics, &clock)?;
+        let lost_spans_counter = Arc::clone(&metrics.spans_lost);
+        let spans = collector
+            .map(|target| SpanExporter::new(target, Arc::clone(&clock), lost_spans_counter));
         let operators = config.access_control.then(|| config.access_operators.clone());
         let access = Access::new(operators, Arc::clone(&clock), audit);
 
@@ -131,7 +133,7 @@ impl App {
         for warning in config.short_timer_warnings() {
             warn!("{warning}");
         }
-        let missing = config::missing_protections::unprotected(&config);
+        let missing = config::missing_protections::find_missing_protections(&config);
         for (what, message) in &missing {
             warn!(what, "not protected: {message}");
         }
@@ -142,9 +144,9 @@ impl App {
         let _ = metrics.protection.set(Protection { missing, served_certificates });
         let _ = metrics.settings.set(config.without_secrets());
 
-        let limited = Arc::clone(&metrics.limited);
-        let near = Arc::clone(&metrics.near_limit);
-        let limits = Arc::new(Limits::new(&config.limits, limited, near));
+        let limited_counter = Arc::clone(&metrics.limited);
+        let near_limit_counter = Arc::clone(&metrics.near_limit);
+        let limits = Arc::new(Limits::new(&config.limits, limited_counter, near_limit_counter));
 
         let parts = Components {
             config,
@@ -160,13 +162,13 @@ impl App {
             spans,
         };
         let not_ready_reason = watch::Sender::new(Some("this node starts".to_owned()));
-        Ok(Self { parts, starting, incoming, client_addr, not_ready_reason })
+        Ok(Self { parts, starting_node, incoming, client_addr, not_ready_reason })
     }
 }
 
 /// Reads the certificates, and the public keys of access tokens and of OAuth clients.
 fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerifier), StartError> {
-    let certificates = Certificates::open(config.tls())
+    let certificates = Certificates::open(config.tls_settings())
         .map_err(|(key, source)| StartError::Tls { key, source })?;
     let token_keys = TokenVerifier::open(&config.access_token_keys)?;
     let keys: Vec<_> =
@@ -179,8 +181,8 @@ fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerif
 fn trace_collector(config: &Config) -> Option<Collector> {
     let url = &config.trace_collector;
     let authorities = &config.outgoing_tls_authorities;
-    let found = Collector::from_settings(url, authorities, &|name| std::env::var(name).ok());
-    found.inspect_err(|reason| warn!("this node exports no traces: {reason}")).ok().flatten()
+    let collector = Collector::from_settings(url, authorities, &|name| std::env::var(name).ok());
+    collector.inspect_err(|reason| warn!("this node exports no traces: {reason}")).ok().flatten()
 }
 
 fn open_audit_log(

@@ -22,7 +22,7 @@ use crate::port::Port;
 use crate::process::logging;
 
 /// Builds the gRPC and HTTP routes of a started node.
-pub(super) fn open(
+pub(super) fn build_routes(
     config: &Config,
     endpoints: Endpoints,
     transmitter: &Arc<Transmitter>,
@@ -42,10 +42,10 @@ pub(super) fn open(
         memory_budget: memory_budget.clone(),
     };
 
-    let size_limited = MethodTable::new(services, Some(bytes_max))
+    let size_limited_methods = MethodTable::new(services, Some(bytes_max))
         .register(grpc::wait_for_all::methods)
         .register(grpc::admin::tenants::methods);
-    let others = MethodTable::new(services, None)
+    let other_methods = MethodTable::new(services, None)
         .register(grpc::admin::access::methods)
         .register(grpc::admin::audit::methods)
         .register(grpc::admin::backup::methods)
@@ -56,17 +56,17 @@ pub(super) fn open(
         .register(grpc::subjects::methods);
 
     let watches = WatchServiceServer::new(Watches(services.clone()));
-    let streams = [
+    let streaming_services = [
         LocalService::named(health),
         pipelines.into_service(),
         LocalService::named(watches.max_decoding_message_size(SMALL_REQUEST_BYTES)),
     ];
 
     let grpc = GrpcRoutes::new(dispatcher, bytes_max, &memory_budget)
-        .with_services(streams)
+        .with_services(streaming_services)
         .with_services(config.reflection.then(grpc::reflection::reflection))
-        .with_services(size_limited.services())
-        .with_services(others.services());
+        .with_services(size_limited_methods.services())
+        .with_services(other_methods.services());
 
     // The JSON API calls the gRPC routes within this process.
     let local_routes = grpc.clone();
@@ -78,10 +78,11 @@ pub(super) fn open(
         memory_budget,
     };
 
-    let others = endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
+    let oauth_routes =
+        endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
     Port {
         cluster: cluster.to_string().into(),
         grpc,
-        web: HttpRouter::new(api, config.console, others),
+        web: HttpRouter::new(api, config.console, oauth_routes),
     }
 }

@@ -57,22 +57,22 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl App {
     pub(super) async fn serve(self, mut stop: BoxFuture<'_, ()>) -> Result<(), RunError> {
-        let Self { starting, incoming, not_ready_reason, parts, .. } = self;
+        let Self { starting_node, incoming, not_ready_reason, parts, .. } = self;
         let Components { config, metrics, access, certificates, .. } = &parts;
-        let (close, closing) = watch::channel(false);
+        let (closing_sender, closing) = watch::channel(false);
 
         // Health checks report NOT_SERVING until the node has started.
         let reporter = HealthReporter::new();
         let health_service = HealthService::from_health_reporter(reporter.clone());
         let health_service = HealthServer::new(HealthChecks(health_service));
-        health::report(&reporter, false).await;
+        health::set_serving_status(&reporter, false).await;
 
-        let progress = starting.progress();
-        let disk = Arc::clone(starting.disk());
+        let progress = starting_node.progress();
+        let disk = Arc::clone(starting_node.disk());
         let gate = Gate {
             health: LocalService::named(health_service.clone()).1,
-            startup_service: grpc::before_start::service(starting.progress(), metrics.started),
-            progress: starting.progress(),
+            startup_service: grpc::before_start::service(starting_node.progress(), metrics.started),
+            progress: starting_node.progress(),
             access: Arc::clone(access),
             proxies: TrustedProxies::new(&config.trusted_proxies),
             origin_policy: Arc::new(OriginPolicy::new(
@@ -81,13 +81,13 @@ impl App {
             )),
             routes: Arc::default(),
         };
-        let open = Arc::clone(&gate.routes);
+        let routes_slot = Arc::clone(&gate.routes);
 
         // Accept connections already, so that callers can ask what the startup is waiting for.
         let limit = Arc::new(connection_limit(config));
         // `set` can't fail: this is the only writer.
         let _ = metrics.limit.set(Arc::clone(&limit));
-        let account = Arc::clone(&limit.node);
+        let account = Arc::clone(&limit.node_account);
         let connections = match incoming {
             accept::Incoming::Tcp(listener) => {
                 let proxies = TrustedProxies::new(&config.trusted_proxies);
@@ -100,8 +100,12 @@ impl App {
         };
 
         let subjects = &config.redis_subjects;
-        let redis =
-            RedisServer::new(starting.progress(), Arc::clone(access), closing.clone(), subjects);
+        let redis = RedisServer::new(
+            starting_node.progress(),
+            Arc::clone(access),
+            closing.clone(),
+            subjects,
+        );
         parts.events.subscribers.get_or_init(|| redis.subscribers());
         let connections = detect_protocol(connections, Arc::clone(&redis));
 
@@ -109,8 +113,12 @@ impl App {
         parts.token_keys.reload_periodically();
         parts.client_keys.reload_periodically();
 
-        let server_task =
-            serve(config.calls_per_connection_max, connections, gate.service(), closing.clone());
+        let server_task = serve(
+            config.calls_per_connection_max,
+            connections,
+            gate.into_service(),
+            closing.clone(),
+        );
         let mut server_task = tokio::spawn(server_task);
 
         // Wait until the node has joined its cluster and recovered its state.
@@ -118,25 +126,25 @@ impl App {
             biased;
             () = &mut stop => {
                 info!("the node was asked to stop before it had started");
-                close_port(&close, &mut server_task).await;
+                close_port(&closing_sender, &mut server_task).await;
                 return Ok(());
             }
-            node = starting.started() => node.map_err(StartError::from)?,
-            result = &mut server_task => return Err(port_closed(result)),
+            node = starting_node.started() => node.map_err(StartError::from)?,
+            result = &mut server_task => return Err(port_closed_error(result)),
             never = log_startup_progress(&progress, &not_ready_reason) => match never {},
         };
         info!(node = node.id(), cluster = %node.cluster(), "started");
 
         let drain_timeout = Duration::from_millis(config.drain_ms);
         let events = Arc::clone(&parts.events);
-        let services = parts.services(node, account, closing);
+        let services = parts.build_services(node, account, closing);
         let mut tasks = JoinSet::new();
         // Start the audit log before any call can arrive.
         tasks.spawn(Arc::clone(&access.audit).run_reporter(services.node.clone()));
-        let transmitter = parts.open_port(&services, &open, &redis, health_service);
+        let transmitter = parts.open_port(&services, &routes_slot, &redis, health_service);
         redis.open(Arc::clone(&services));
 
-        let mut healthy = services.node.health();
+        let mut node_health = services.node.health();
         tasks.spawn(health::monitor(
             Arc::clone(&services),
             Arc::clone(&transmitter),
@@ -149,15 +157,15 @@ impl App {
         let failure = tokio::select! {
             biased;
             () = &mut stop => None,
-            result = &mut server_task => Some(port_closed(result)),
-            reason = wait_for_failure(&mut healthy) => {
+            result = &mut server_task => Some(port_closed_error(result)),
+            reason = wait_for_failure(&mut node_health) => {
                 error!(why = %reason, "the node failed: this server stops");
                 Some(RunError::Node { reason })
             }
         };
 
         tasks.abort_all();
-        health::report(&reporter, false).await;
+        health::set_serving_status(&reporter, false).await;
 
         // After a failure, shut down without draining.
         if let Some(error) = failure {
@@ -170,12 +178,15 @@ impl App {
         info!("stopping: new requests are refused");
         services.admission.drain();
         events.lock_waiters.close();
-        let left = wait_for_drain(&services, drain_timeout).await;
-        if left > 0 {
-            warn!(left, "some requests did not finish in time: their outcome is unknown");
+        let unfinished = wait_for_drain(&services, drain_timeout).await;
+        if unfinished > 0 {
+            warn!(
+                left = unfinished,
+                "some requests did not finish in time: their outcome is unknown"
+            );
         }
 
-        close_port(&close, &mut server_task).await;
+        close_port(&closing_sender, &mut server_task).await;
         services.access.audit.close(&services.node).await;
         if let Some(history) = &services.history
             && timeout(CLOSE_TIMEOUT, history.close()).await.is_err()
@@ -190,7 +201,7 @@ impl App {
 
 impl Components {
     /// Builds the services that all protocols share.
-    fn services(
+    fn build_services(
         &self,
         node: Node,
         account: Arc<Account>,
@@ -244,7 +255,7 @@ impl Components {
         let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers };
 
         // `set` can't fail: this is the only writer.
-        let _ = port.set(routes::open(config, endpoints, &transmitter, health));
+        let _ = port.set(routes::build_routes(config, endpoints, &transmitter, health));
         transmitter
     }
 
@@ -277,23 +288,23 @@ impl Components {
 /// Builds the configured connection limit, capped by the process's open file limit.
 fn connection_limit(config: &Config) -> ConnectionLimit {
     let configured = config.connections_max;
-    let files = open_files::raise_limit();
-    let connections_max = open_files::connections_max(configured, files);
+    let open_files_max = open_files::raise_limit();
+    let connections_max = open_files::connections_max(configured, open_files_max);
     if connections_max < configured {
         warn!(
             connections_max,
             "fewer than {configured} clients can connect, because this process may open only \
-             {files} files: raise its hard limit (ulimit -Hn, LimitNOFILE)"
+             {open_files_max} files: raise its hard limit (ulimit -Hn, LimitNOFILE)"
         );
     }
 
     // Without access control, a connection's first request still counts as unidentified. The limit
     // must therefore allow a request of the maximum size.
-    let first_bytes = config.message_bytes_max.saturating_mul(2);
+    let first_request_bytes = config.message_bytes_max.saturating_mul(2);
     ConnectionLimit::new(&ConnectionSizes {
         connections_max,
-        excess_max: open_files::excess_connections_max(files),
-        unidentified_bytes_max: first_bytes.max(UNIDENTIFIED_BYTES_MAX),
+        excess_max: open_files::excess_connections_max(open_files_max),
+        unidentified_bytes_max: first_request_bytes.max(UNIDENTIFIED_BYTES_MAX),
         unread_bytes_max: memory::state_budget() / 4,
     })
 }
@@ -303,21 +314,21 @@ async fn log_startup_progress(
     progress: &StartProgress,
     not_ready_reason: &watch::Sender<Option<String>>,
 ) -> Infallible {
-    let mut logged = String::new();
+    let mut last_logged_reason = String::new();
     loop {
         sleep(STARTUP_POLL_INTERVAL).await;
-        let why = progress.not_ready_reason();
-        if why != logged {
-            info!(%why, "this node is not ready yet");
-            not_ready_reason.send_replace(Some(why.clone()));
-            logged = why;
+        let reason = progress.not_ready_reason();
+        if reason != last_logged_reason {
+            info!(why = %reason, "this node is not ready yet");
+            not_ready_reason.send_replace(Some(reason.clone()));
+            last_logged_reason = reason;
         }
     }
 }
 
 type ServeResult = Result<Result<(), tonic::transport::Error>, tokio::task::JoinError>;
 
-fn port_closed(result: ServeResult) -> RunError {
+fn port_closed_error(result: ServeResult) -> RunError {
     match result {
         Ok(Err(error)) => RunError::Serve(error),
         Ok(Ok(())) | Err(_) => RunError::Node { reason: "the client port closed".into() },
@@ -326,10 +337,10 @@ fn port_closed(result: ServeResult) -> RunError {
 
 /// Closes all connections, which ends the server.
 async fn close_port(
-    close: &watch::Sender<bool>,
+    closing_sender: &watch::Sender<bool>,
     server_task: &mut JoinHandle<Result<(), tonic::transport::Error>>,
 ) {
-    close.send_replace(true);
+    closing_sender.send_replace(true);
     if timeout(CLOSE_TIMEOUT, &mut *server_task).await.is_err() {
         server_task.abort();
     }
@@ -349,9 +360,9 @@ async fn wait_for_failure(health: &mut watch::Receiver<NodeHealth>) -> Arc<str> 
 async fn wait_for_drain(services: &Services, drain_timeout: Duration) -> usize {
     let deadline = Instant::now() + drain_timeout;
     loop {
-        let left = services.outstanding();
-        if left == 0 || Instant::now() >= deadline {
-            return left;
+        let unfinished = services.outstanding();
+        if unfinished == 0 || Instant::now() >= deadline {
+            return unfinished;
         }
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }

@@ -70,17 +70,17 @@ impl Archive {
     }
 
     pub(super) async fn list(&self, cluster: ClusterId) -> Result<Listing, BackupError> {
-        let all = match &self.destination {
+        let files = match &self.destination {
             Destination::Bucket(bucket) => {
                 self.steps.run_bucket_io(0, bucket.list(&BackupName::prefix(cluster))).await?
             }
-            Destination::Folder(folder) => self.on_disk(folder, list).await?,
+            Destination::Folder(folder) => self.run_on_path(folder, list_folder).await?,
         };
 
-        let named = all
+        let backups = files
             .into_iter()
             .filter_map(|(name, version)| Some((BackupName::parse(&name)?, version)));
-        Ok(named.filter(|(name, _)| name.cluster == cluster).collect())
+        Ok(backups.filter(|(name, _)| name.cluster == cluster).collect())
     }
 
     pub(super) async fn remove(&self, name: BackupName) -> Result<(), BackupError> {
@@ -88,7 +88,7 @@ impl Archive {
         match &self.destination {
             Destination::Bucket(bucket) => self.steps.run_bucket_io(0, bucket.remove(&name)).await,
             Destination::Folder(folder) => {
-                self.on_disk(&folder.join(name), |file| remove_if_exists(&RealDisk, file)).await
+                self.run_on_path(&folder.join(name), |file| remove_if_exists(&RealDisk, file)).await
             }
         }
     }
@@ -161,16 +161,18 @@ impl Archive {
             Destination::Bucket(bucket) => {
                 self.steps.run_bucket_io(0, bucket.read_prefix(&name, HEADER_BYTES)).await?
             }
-            Destination::Folder(folder) => self.on_disk(&folder.join(&name), read_header).await?,
+            Destination::Folder(folder) => {
+                self.run_on_path(&folder.join(&name), read_header).await?
+            }
         };
 
-        let check = move || keys.find(&header).err().unwrap_or(Finding::HasKey);
+        let check = move || keys.find_key(&header).err().unwrap_or(Finding::HasKey);
         self.steps.run_file_io(Path::new(&name), 0, check).await
     }
 
     /// Restores a backup into the scratch directory as an operator would, then deletes the restored
     /// data.
-    pub(super) async fn try_to_restore(
+    pub(super) async fn run_trial_restore(
         &self,
         node: &Node,
         name: BackupName,
@@ -189,8 +191,9 @@ impl Archive {
 
         let trial = async {
             let (file, bytes) = self.fetch(node, name).await?;
-            let log = 2 * LogOptions::default().segment_bytes;
-            self.check_free_space(node, &self.scratch, TRIAL_SPACE_FACTOR * bytes + log).await?;
+            let log_bytes = 2 * LogOptions::default().segment_bytes;
+            self.check_free_space(node, &self.scratch, TRIAL_SPACE_FACTOR * bytes + log_bytes)
+                .await?;
 
             let source = file.clone();
             let keys = keys.clone();
@@ -217,11 +220,11 @@ impl Archive {
         // Wait for a read barrier, so that the backup contains every acknowledged write.
         let caught_up = catch_up(node, Instant::now() + READ_BARRIER_TIMEOUT).await;
         caught_up.map_err(|failure| failure.message.into_owned())?;
-        self.on_disk(dir, move |dir| prepare_dir(dir, name)).await?;
+        self.run_on_path(dir, move |dir| prepare_dir(dir, name)).await?;
 
         // Without a passphrase, the backup is encrypted with the node's key.
-        let with_own_key = keys.passphrase.forms().next().is_none();
-        let backup = node.backup(with_own_key).await.map_err(to_backup_error)?;
+        let uses_node_key = keys.passphrase.forms().next().is_none();
+        let backup = node.backup(uses_node_key).await.map_err(to_backup_error)?;
         let file = dir.join(name.to_string());
         let bytes = backup.bytes;
         self.check_free_space(node, dir, bytes).await?;
@@ -231,8 +234,9 @@ impl Archive {
         let keys = keys.clone();
         let write = move || {
             // A partial file is useless, and the next attempt uses another name.
-            let abandon = |_: &_| drop(RealDisk.remove(&target.with_added_extension("partial")));
-            write(chunks, &target, keys).inspect_err(abandon)
+            let remove_partial_file =
+                |_: &_| drop(RealDisk.remove(&target.with_added_extension("partial")));
+            write_backup_file(chunks, &target, keys).inspect_err(remove_partial_file)
         };
         self.steps.run_file_io(&file, bytes, write).await?
     }
@@ -247,7 +251,7 @@ impl Archive {
     ) -> Result<Finding, BackupError> {
         self.with_scratch(async {
             let (file, bytes) = self.fetch(node, name).await?;
-            let header = self.on_disk(&file, read_header).await?;
+            let header = self.run_on_path(&file, read_header).await?;
             let source = file.clone();
             let keys = keys.clone();
             self.steps
@@ -264,7 +268,8 @@ impl Archive {
             Destination::Bucket(bucket) => bucket,
             Destination::Folder(folder) => {
                 let file = folder.join(name);
-                let bytes = self.on_disk(&file, |file| RealDisk.open_to_read(file)?.len()).await?;
+                let bytes =
+                    self.run_on_path(&file, |file| RealDisk.open_to_read(file)?.len()).await?;
                 return Ok((file, bytes));
             }
         };
@@ -281,7 +286,7 @@ impl Archive {
             {}
         };
         let target = file.clone();
-        let save = run_detached(BACKUP_THREAD_NAME, move || save(chunks, &target, bytes));
+        let save = run_detached(BACKUP_THREAD_NAME, move || save_download(chunks, &target, bytes));
         self.steps.run_bucket_io(bytes, async { tokio::join!(receive, save).1? }).await?;
         Ok((file, bytes))
     }
@@ -291,10 +296,10 @@ impl Archive {
         &self,
         work: impl Future<Output = Result<T, BackupError>>,
     ) -> Result<T, BackupError> {
-        self.on_disk(&self.data_dir, remove_scratch).await?;
-        self.on_disk(&self.scratch, |dir| RealDisk.create_dir_all(dir)).await?;
+        self.run_on_path(&self.data_dir, remove_scratch).await?;
+        self.run_on_path(&self.scratch, |dir| RealDisk.create_dir_all(dir)).await?;
         let result = work.await;
-        self.on_disk(&self.data_dir, remove_scratch).await?;
+        self.run_on_path(&self.data_dir, remove_scratch).await?;
         result
     }
 
@@ -306,11 +311,12 @@ impl Archive {
     ) -> Result<(), BackupError> {
         let data_dir = self.data_dir.clone();
         let needed = node.needed_space();
-        self.on_disk(dir, move |dir| check_space_with_reserve(dir, bytes, &data_dir, needed)).await
+        self.run_on_path(dir, move |dir| check_space_with_reserve(dir, bytes, &data_dir, needed))
+            .await
     }
 
     /// Runs a short blocking operation on `path`. Errors include the path.
-    async fn on_disk<T: Send + 'static>(
+    async fn run_on_path<T: Send + 'static>(
         &self,
         path: &Path,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -335,14 +341,14 @@ fn check_space_with_reserve(
     data_dir: &Path,
     needed: u64,
 ) -> io::Result<()> {
-    let is_shared = dir.metadata()?.dev() == data_dir.metadata()?.dev();
-    let beside = if is_shared { " beside the node's log" } else { "" };
-    check_free_space(&RealDisk, dir, bytes.saturating_add(if is_shared { needed } else { 0 }))
-        .map_err(|error| io::Error::other(format!("no space for a backup{beside}: {error}")))
+    let is_same_device = dir.metadata()?.dev() == data_dir.metadata()?.dev();
+    let location_hint = if is_same_device { " beside the node's log" } else { "" };
+    check_free_space(&RealDisk, dir, bytes.saturating_add(if is_same_device { needed } else { 0 }))
+        .map_err(|error| io::Error::other(format!("no space for a backup{location_hint}: {error}")))
 }
 
 /// Lists the files in a folder, each with its size and modification time.
-fn list(folder: &Path) -> io::Result<Vec<(String, String)>> {
+fn list_folder(folder: &Path) -> io::Result<Vec<(String, String)>> {
     let names = match RealDisk.list(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         listed => listed?,
@@ -380,7 +386,7 @@ fn prepare_dir(dir: &Path, new: BackupName) -> io::Result<()> {
 
 /// Writes a backup's chunks to `target`, encrypted with the passphrase if there is one, and
 /// verifies the file.
-fn write(
+fn write_backup_file(
     mut chunks: ChunkReceiver,
     target: &Path,
     keys: BackupKeys,
@@ -397,11 +403,11 @@ fn write(
 }
 
 /// Saves a download to a file. Fails if the download is longer than `expected_bytes`.
-fn save(mut chunks: ChunkReceiver, target: &Path, bytes: u64) -> io::Result<()> {
+fn save_download(mut chunks: ChunkReceiver, target: &Path, expected_bytes: u64) -> io::Result<()> {
     let file = RealDisk.create_new(target)?;
     let mut offset = 0;
     while let Some(chunk) = chunks.blocking_recv().transpose()? {
-        if offset + chunk.len() as u64 > bytes {
+        if offset + chunk.len() as u64 > expected_bytes {
             return Err(io::Error::other("the storage sent more bytes than the backup's size"));
         }
         file.write_at(&chunk, offset)?;

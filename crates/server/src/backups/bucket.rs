@@ -174,7 +174,7 @@ impl Bucket {
 
 /// Returns whether an error message means that the bucket doesn't exist. The text must be matched,
 /// because `object_store` has no error variant for this case.
-pub(super) fn is_missing(error: &str) -> bool {
+pub(super) fn is_missing_bucket_error(error: &str) -> bool {
     ["NoSuchBucket", "ContainerNotFound"].iter().any(|code| error.contains(code))
 }
 

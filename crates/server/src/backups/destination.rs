@@ -17,23 +17,23 @@ impl Destination {
     pub(super) fn from_settings(
         settings: &BackupSettings,
     ) -> Result<Option<Self>, (&'static str, String)> {
-        let to = settings.to.trim();
-        if to.is_empty() {
+        let target = settings.to.trim();
+        if target.is_empty() {
             return Ok(None);
         }
 
-        if let Some((scheme, location)) = to.split_once("://") {
+        if let Some((scheme, location)) = target.split_once("://") {
             return Bucket::new(scheme, location, settings)
                 .map(|bucket| Some(Self::Bucket(bucket)));
         }
 
-        if !Path::new(to).is_absolute() {
+        if !Path::new(target).is_absolute() {
             let problem = format!(
-                "is \"{to}\": write a folder's whole path, such as /var/backups/jeton, or \
+                "is \"{target}\": write a folder's whole path, such as /var/backups/jeton, or \
                  s3://bucket/folder"
             );
             return Err(("backup_to", problem));
         }
-        Ok(Some(Self::Folder(to.into())))
+        Ok(Some(Self::Folder(target.into())))
     }
 }

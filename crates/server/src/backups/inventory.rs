@@ -19,15 +19,9 @@ pub(super) enum Finding {
     /// None of this node's keys decrypts the backup. Contains the required key's id, if known.
     NeedsKey(Option<KeyId>),
     /// The backup is corrupt, or its content doesn't match its name.
-    Damaged {
-        checked_at: Instant,
-        reason: String,
-    },
+    Damaged { checked_at: Instant, reason: String },
     /// The whole backup was read and verified.
-    Intact {
-        checked_at: Instant,
-        with_current_key: bool,
-    },
+    Intact { checked_at: Instant, with_current_key: bool },
 }
 
 impl Finding {
@@ -39,7 +33,7 @@ impl Finding {
         matches!(self, Self::Intact { with_current_key: true, .. })
     }
 
-    pub(super) fn may_open(&self) -> bool {
+    pub(super) fn may_be_restorable(&self) -> bool {
         !matches!(self, Self::NeedsKey(_) | Self::Damaged { .. })
     }
 
@@ -95,8 +89,8 @@ impl Inventory {
     pub(super) fn record(&mut self, name: BackupName, finding: Finding) {
         if matches!(finding, Finding::Damaged { .. }) {
             // The same cause may have damaged older backups, so they must be verified again.
-            let opened = self.findings.range_mut(..name).map(|(_, older)| older);
-            opened
+            let older_findings = self.findings.range_mut(..name).map(|(_, older)| older);
+            older_findings
                 .filter(|status| matches!(status, Finding::Intact { .. }))
                 .for_each(|status| *status = Finding::HasKey);
         }
@@ -152,10 +146,10 @@ impl Inventory {
 
     /// Returns a problem description if there are backups that this node has no key for.
     pub(super) fn missing_keys(&self) -> Option<String> {
-        let mut locked =
+        let mut undecryptable =
             self.findings.iter().filter(|(_, status)| matches!(status, Finding::NeedsKey(_)));
-        let count = locked.clone().count();
-        let (name, finding) = locked.next_back()?;
+        let count = undecryptable.clone().count();
+        let (name, finding) = undecryptable.next_back()?;
         Some(format!("it lacks the key for {count} of the backups: {name} {finding}"))
     }
 }
@@ -176,9 +170,9 @@ mod tests {
         assert_eq!(inventory.newest_verified(Duration::ZERO), None);
 
         // The verification stays valid only while the listed version is unchanged.
-        for (version, opens) in [("first", Some(name)), ("second", None)] {
+        for (version, expected) in [("first", Some(name)), ("second", None)] {
             inventory.update([(name, version.to_owned())].into());
-            assert_eq!(inventory.newest_verified(Duration::MAX), opens);
+            assert_eq!(inventory.newest_verified(Duration::MAX), expected);
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use jeton_storage::encrypted_backup::{KeyId, SealedError, check_passphrase, starts_sealed};
+use jeton_storage::encrypted_backup::{KeyId, SealedError, check_passphrase, has_encryption_magic};
 use tokio::time::Instant;
 
 use super::inventory::Finding;
@@ -26,8 +26,8 @@ impl BackupKeys {
 
     /// Finds the key for the backup with this header. Returns `None` if the backup is not
     /// encrypted.
-    pub(super) fn find(&self, header: &[u8]) -> Result<Option<&Passphrase>, Finding> {
-        if !starts_sealed(header) {
+    pub(super) fn find_key(&self, header: &[u8]) -> Result<Option<&Passphrase>, Finding> {
+        if !has_encryption_magic(header) {
             return Ok(None);
         }
 
@@ -50,7 +50,7 @@ impl BackupKeys {
         header: &[u8],
         is_expected: impl Fn(&VerifiedBackup) -> bool,
     ) -> Result<Finding, BackupError> {
-        let key = match self.find(header) {
+        let key = match self.find_key(header) {
             Ok(key) => key,
             Err(finding) => return Ok(finding),
         };

@@ -20,7 +20,7 @@ pub(crate) struct BackupSettings {
 
 impl BackupSettings {
     /// Validates the settings. Returns the name of an invalid setting, and the error message.
-    pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
+    pub(crate) fn validation_error(&self) -> Option<(&'static str, String)> {
         Destination::from_settings(self).err()
     }
 }

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn hung_step_is_reported_then_times_out_and_timeout_scales_with_size() {
+    async fn step_times_out_only_if_it_is_slow_for_its_size() {
         let steps = StepRunner::new(Arc::default());
         let problem = || {
             steps.metrics.backup_troubles.lock().first().map(|trouble| trouble.description.clone())
@@ -123,8 +123,8 @@ mod tests {
         assert_eq!((steps.run_bucket_io(1 << 30, slow).await, problem()), (Ok(()), None));
 
         // A request without data is reported after 30 s, and times out after 120 s.
-        let hangs = steps.run_bucket_io(0, std::future::pending::<io::Result<()>>());
-        let (timed_out, ()) = tokio::join!(hangs, async {
+        let hung_step = steps.run_bucket_io(0, std::future::pending::<io::Result<()>>());
+        let (timed_out, ()) = tokio::join!(hung_step, async {
             sleep(PROGRESS_LOG_INTERVAL + Duration::from_secs(1)).await;
             assert!(problem().unwrap().ends_with("waited 30 s for the bucket in backup_to"));
         });

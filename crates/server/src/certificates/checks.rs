@@ -70,14 +70,14 @@ mod tests {
 
     use super::*;
 
-    const DAY: u64 = 24 * 3600;
+    const SECONDS_PER_DAY: u64 = 24 * 3600;
 
     fn certificate(days: u64) -> Certificate {
         let dns = vec!["one.example".to_owned()];
         Certificate {
             names: Names { dns, ..Names::default() },
             not_before: 0,
-            not_after: days * DAY,
+            not_after: days * SECONDS_PER_DAY,
             allows_server_auth: true,
             fingerprint: String::new(),
             ids: Vec::new(),
@@ -91,12 +91,12 @@ mod tests {
                 .map(|trouble| trouble.kind)
         };
 
-        assert_eq!(kind(365, 350 * DAY), None);
-        assert_eq!(kind(365, 352 * DAY), Some(TroubleKind::CertificateEnds));
+        assert_eq!(kind(365, 350 * SECONDS_PER_DAY), None);
+        assert_eq!(kind(365, 352 * SECONDS_PER_DAY), Some(TroubleKind::CertificateEnds));
 
-        assert_eq!(kind(1, DAY / 2), None);
-        assert_eq!(kind(1, DAY - 3600), Some(TroubleKind::CertificateEnds));
-        assert_eq!(kind(1, DAY), Some(TroubleKind::CertificateEnded));
+        assert_eq!(kind(1, SECONDS_PER_DAY / 2), None);
+        assert_eq!(kind(1, SECONDS_PER_DAY - 3600), Some(TroubleKind::CertificateEnds));
+        assert_eq!(kind(1, SECONDS_PER_DAY), Some(TroubleKind::CertificateEnded));
     }
 
     #[test]

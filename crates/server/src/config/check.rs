@@ -14,7 +14,7 @@ use jeton_server_base::traces::collector;
 use jeton_storage::state::StateEngine;
 use jeton_tls::Mode;
 
-use super::features::advertised;
+use super::features::advertised_address;
 use super::{Config, ConfigError, MIB};
 use crate::port::web_pages;
 
@@ -30,9 +30,9 @@ pub struct Fault {
 
 /// Collects validation errors, so that all of them can be reported at once.
 #[derive(Default)]
-pub(super) struct Faults(Vec<Fault>);
+pub(super) struct ValidationErrors(Vec<Fault>);
 
-impl Faults {
+impl ValidationErrors {
     pub(super) fn add(&mut self, key: &'static str, problem: impl Into<String>) {
         self.0.push(Fault { key, problem: problem.into() });
     }
@@ -56,22 +56,28 @@ impl Config {
     /// # Errors
     /// [`ConfigError::Invalid`] lists all faults.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let mut faults = Faults::default();
+        let mut faults = ValidationErrors::default();
         self.check_durations(&mut faults);
         self.check_sizes(&mut faults);
         self.check_addresses(&mut faults);
-        self.check_protection(&mut faults);
+        self.check_security_settings(&mut faults);
 
         if self.data_dir.as_os_str().is_empty() {
             faults.add("data_dir", "is empty: name a directory");
         }
-        faults.add_all("encryption_keys", super::encryption_keys::problems(&self.encryption_keys));
-        faults.add_all("gateway_clients", super::gateway::problems(&self.gateway_clients));
-        faults.add_all("limits", super::limits::problems(&self.limits));
-        faults.add_all("access_token_keys", super::token_keys::problems(&self.access_token_keys));
+        faults.add_all(
+            "encryption_keys",
+            super::encryption_keys::validation_errors(&self.encryption_keys),
+        );
+        faults.add_all("gateway_clients", super::gateway::validation_errors(&self.gateway_clients));
+        faults.add_all("limits", super::limits::validation_errors(&self.limits));
+        faults.add_all(
+            "access_token_keys",
+            super::token_keys::validation_errors(&self.access_token_keys),
+        );
         faults.add_all(
             "web_origins",
-            self.web_origins.iter().filter_map(|origin| web_pages::problem(origin)),
+            self.web_origins.iter().filter_map(|origin| web_pages::origin_error(origin)),
         );
 
         for range in &self.trusted_proxies {
@@ -90,27 +96,28 @@ impl Config {
             }
         }
 
-        let hosts =
+        let host_errors =
             self.receiver_hosts.iter().filter_map(|host| http_client::host_pattern_error(host));
-        faults.add_all("receiver_hosts", hosts);
+        faults.add_all("receiver_hosts", host_errors);
 
         faults.check_range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
         faults.check_range("backup_keep", self.backup_keep as u64, 0, 1_000_000);
-        if let Some((key, problem)) = self.backups().problem() {
+        if let Some((key, problem)) = self.backup_settings().validation_error() {
             faults.add(key, problem);
         }
 
         faults.add_all("trace_collector", collector::url_error(&self.trace_collector));
         faults.check_range("login_history_days", self.login_history_days, 0, 366);
         faults.check_range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
-        faults.add_all("log_filter", crate::process::logging::problem(&self.log_filter));
+        faults.add_all("log_filter", crate::process::logging::filter_error(&self.log_filter));
 
         if faults.0.is_empty() { Ok(()) } else { Err(ConfigError::Invalid { faults: faults.0 }) }
     }
 
     /// Checks the settings for TLS, encryption and access control.
-    fn check_protection(&self, faults: &mut Faults) {
-        let missing = "is not set: TLS needs a certificate, its key, and for peers the authorities";
+    fn check_security_settings(&self, faults: &mut ValidationErrors) {
+        let missing_file_message =
+            "is not set: TLS needs a certificate, its key, and for peers the authorities";
         let files = [
             ("client_tls_certificate", self.client_tls, &self.client_tls_certificate),
             ("client_tls_key", self.client_tls, &self.client_tls_key),
@@ -120,7 +127,7 @@ impl Config {
         ];
         for (key, mode, path) in files {
             if mode != Mode::Off && path.as_os_str().is_empty() {
-                faults.add(key, missing);
+                faults.add(key, missing_file_message);
             }
         }
 
@@ -153,7 +160,7 @@ impl Config {
         }
     }
 
-    fn check_durations(&self, faults: &mut Faults) {
+    fn check_durations(&self, faults: &mut ValidationErrors) {
         self.check_timers(faults);
         faults.check_range("leader_priority", self.leader_priority.into(), 0, 100);
         faults.check_range("clock_skew_max_ms", self.clock_skew_max_ms, 100, 60_000);
@@ -163,7 +170,7 @@ impl Config {
         faults.check_range("drain_ms", self.drain_ms, 0, 600_000);
     }
 
-    fn check_sizes(&self, faults: &mut Faults) {
+    fn check_sizes(&self, faults: &mut ValidationErrors) {
         if self.state_memory_bytes != 0 {
             faults.check_range("state_memory_bytes", self.state_memory_bytes, 32 * MIB, u64::MAX);
         }
@@ -196,7 +203,7 @@ impl Config {
         );
     }
 
-    fn check_addresses(&self, faults: &mut Faults) {
+    fn check_addresses(&self, faults: &mut ValidationErrors) {
         let addresses = [
             ("client_advertise", &self.client_advertise, self.client_listen),
             ("peer_advertise", &self.peer_advertise, self.peer_listen),
@@ -221,9 +228,9 @@ impl Config {
         self.check_bootstrap(faults);
     }
 
-    fn check_bootstrap(&self, faults: &mut Faults) {
+    fn check_bootstrap(&self, faults: &mut ValidationErrors) {
         faults.check_range("bootstrap_expect", self.bootstrap_expect as u64, 0, 9);
-        for id in self.other_clusters.iter().filter(|id| cluster_id(id).is_none()) {
+        for id in self.other_clusters.iter().filter(|id| parse_cluster_id(id).is_none()) {
             let problem = format!(
                 "names \"{id}\", which is not a cluster id: jeton cluster status shows its 32 \
                  digits"
@@ -233,7 +240,7 @@ impl Config {
 
         let mut seen = BTreeSet::new();
         for address in &self.join {
-            if let Some(problem) = seed_problem(address) {
+            if let Some(problem) = join_entry_error(address) {
                 faults.add("join", format!("names \"{address}\", which {problem}"));
             }
             if !seen.insert(address) {
@@ -256,7 +263,7 @@ impl Config {
             faults.add("join", problem);
         }
 
-        let own_address = advertised(&self.peer_advertise, self.peer_listen);
+        let own_address = advertised_address(&self.peer_advertise, self.peer_listen);
         if self.bootstrap_expect > 1 && !seen.contains(&own_address) {
             let problem = format!(
                 "does not name this node, {own_address}: the list must be the same on all nodes, \
@@ -268,7 +275,7 @@ impl Config {
 }
 
 /// Returns an error message if an entry of `join` is invalid.
-fn seed_problem(entry: &str) -> Option<String> {
+fn join_entry_error(entry: &str) -> Option<String> {
     let Some(name) = entry.strip_prefix(SRV_PREFIX) else { return address_problem(entry) };
     let is_invalid = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '/' | ':');
     (name.is_empty() || name.contains(is_invalid)).then(|| {
@@ -280,6 +287,6 @@ fn seed_problem(entry: &str) -> Option<String> {
 }
 
 /// Parses a hexadecimal cluster id.
-pub(crate) fn cluster_id(text: &str) -> Option<ClusterId> {
+pub(crate) fn parse_cluster_id(text: &str) -> Option<ClusterId> {
     hex::decode_array(text.trim()).map(ClusterId)
 }

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
 /// The entry that disables encryption for new files.
-const OFF: &str = "off";
+const ENCRYPTION_OFF_ENTRY: &str = "off";
 /// Minimum key length. Shorter keys could be guessed.
 const KEY_BYTES_MIN: usize = 32;
 const KEY_BYTES_MAX: usize = 1024;
@@ -91,47 +91,51 @@ async fn run_command(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
     // group, so that it can prompt for a password on the terminal.
     command.arg("-c").arg(line).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
-    let mut output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let mut stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
 
     // Read until the command has exited and its stdout is closed. The buffer is allocated up front,
     // because growing it would leave copies of the key in memory.
-    let mut printed = Zeroizing::new(Vec::with_capacity(OUTPUT_BYTES_MAX));
-    let mut is_open = true;
+    let mut key_bytes = Zeroizing::new(Vec::with_capacity(OUTPUT_BYTES_MAX));
+    let mut is_stdout_open = true;
     let mut is_running = true;
-    while is_open || is_running {
-        let is_done = !is_running && !printed.is_empty();
+    while is_stdout_open || is_running {
+        let has_exited_with_output = !is_running && !key_bytes.is_empty();
         tokio::select! {
             biased;
-            read = output.read_buf(&mut *printed), if is_open => is_open = read? > 0,
+            read = stdout.read_buf(&mut *key_bytes), if is_stdout_open => {
+                is_stdout_open = read? > 0;
+            }
             status = child.wait(), if is_running => match status? {
                 status if status.success() => is_running = false,
                 status => return Err(io::Error::other(format!("the command failed: {status}"))),
             },
-            () = sleep(OUTPUT_EOF_TIMEOUT), if is_done => break,
+            () = sleep(OUTPUT_EOF_TIMEOUT), if has_exited_with_output => break,
         }
-        if printed.len() >= OUTPUT_BYTES_MAX {
+        if key_bytes.len() >= OUTPUT_BYTES_MAX {
             // The output is already too long to be a key.
             break;
         }
     }
-    Ok(printed)
+    Ok(key_bytes)
 }
 
 /// Returns whether these entries enable encryption for new files.
 pub(super) fn is_enabled(entries: &[String]) -> bool {
-    entries.first().is_some_and(|entry| entry != OFF)
+    entries.first().is_some_and(|entry| entry != ENCRYPTION_OFF_ENTRY)
 }
 
 /// Validates the entries for [`super::Config::check`].
-pub(super) fn problems(entries: &[String]) -> impl Iterator<Item = String> {
+pub(super) fn validation_errors(entries: &[String]) -> impl Iterator<Item = String> {
     entries.iter().enumerate().filter_map(|(index, entry)| match entry.as_str() {
-        OFF if index == 0 => None,
-        OFF => Some(format!("has \"{OFF}\" after a key: put it first, or remove it")),
+        ENCRYPTION_OFF_ENTRY if index == 0 => None,
+        ENCRYPTION_OFF_ENTRY => {
+            Some(format!("has \"{ENCRYPTION_OFF_ENTRY}\" after a key: put it first, or remove it"))
+        }
         entry if KeySource::parse(entry).is_some() => None,
         // Don't quote the entry, because the operator may have pasted the key itself.
         _ => Some(format!(
             "has an entry {} that is not \"file:PATH\", \"env:NAME\", \"command:COMMAND\" or \
-             \"{OFF}\"",
+             \"{ENCRYPTION_OFF_ENTRY}\"",
             index + 1
         )),
     })
@@ -144,7 +148,9 @@ pub(super) fn problems(entries: &[String]) -> impl Iterator<Item = String> {
 /// fix.
 pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
     let mut keys = OperatorKeys::default();
-    for (index, entry) in entries.iter().enumerate().filter(|(_, entry)| *entry != OFF) {
+    for (index, entry) in
+        entries.iter().enumerate().filter(|(_, entry)| *entry != ENCRYPTION_OFF_ENTRY)
+    {
         // Name the source for error messages. Commands and invalid entries are identified only by
         // number, because their text may contain a secret.
         let source_name = match KeySource::parse(entry) {
@@ -206,8 +212,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("key");
         let mut options = std::fs::OpenOptions::new();
-        let mut written = options.write(true).create(true).open(&file).unwrap();
-        io::Write::write_all(&mut written, format!("{KEY}\r\n").as_bytes()).unwrap();
+        let mut key_file = options.write(true).create(true).open(&file).unwrap();
+        io::Write::write_all(&mut key_file, format!("{KEY}\r\n").as_bytes()).unwrap();
 
         let sources = [format!("file:{}", file.display()), format!("command:printf %s {KEY}")];
         for source in sources {
@@ -260,7 +266,8 @@ mod tests {
         // A key that is pasted as an entry is not quoted either.
         let error = read(&list(&[KEY])).await.unwrap_err().to_string();
         assert!(error.contains("entry 1") && !error.contains(KEY), "{error}");
-        let found: Vec<String> = problems(&list(&["off", "file:/a", KEY, "off"])).collect();
-        assert!(found.len() == 2 && !found.concat().contains(KEY), "{found:?}");
+        let errors: Vec<String> =
+            validation_errors(&list(&["off", "file:/a", KEY, "off"])).collect();
+        assert!(errors.len() == 2 && !errors.concat().contains(KEY), "{errors:?}");
     }
 }

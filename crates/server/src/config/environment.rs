@@ -2,7 +2,7 @@
 //! files add carriage returns, and misspelled names are silently ignored. Any of these could make a
 //! node store its data in an unexpected directory.
 
-use super::layers::nearest;
+use super::layers::most_similar_name;
 use super::{Config, KEYS};
 
 /// The prefix of all Jeton environment variables.
@@ -32,7 +32,10 @@ pub fn value_problem(value: &str) -> Option<&'static str> {
 /// Returns an error message for each unknown name in `names` that resembles a known variable. Known
 /// variables are the node's settings and the names in `others`.
 #[must_use]
-pub fn misspelled<'n>(names: impl IntoIterator<Item = &'n str>, others: &[&str]) -> Vec<String> {
+pub fn misspelled_variable_errors<'n>(
+    names: impl IntoIterator<Item = &'n str>,
+    others: &[&str],
+) -> Vec<String> {
     let settings: Vec<String> = KEYS.iter().map(|key| Config::env_name(key.name)).collect();
     let known: Vec<&str> =
         settings.iter().map(String::as_str).chain(others.iter().copied()).collect();
@@ -46,7 +49,7 @@ pub fn misspelled<'n>(names: impl IntoIterator<Item = &'n str>, others: &[&str])
 
         let unprefixed = known.iter().filter_map(|known| known.strip_prefix(PREFIX));
         let unprefixed: Vec<String> = unprefixed.map(str::to_ascii_lowercase).collect();
-        let suggestion = nearest(&key, unprefixed.iter().map(String::as_str))?;
+        let suggestion = most_similar_name(&key, unprefixed.iter().map(String::as_str))?;
 
         let name = name.escape_debug();
         let suggestion = Config::env_name(suggestion);
@@ -60,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn env_file_artifacts_in_values_are_reported() {
+    fn stray_quotes_comments_and_whitespace_in_values_are_reported() {
         for (value, expected) in [
             ("\"/data\"", "quotes"),
             ("'/data'", "quotes"),
@@ -85,7 +88,7 @@ mod tests {
     #[test]
     fn misspelled_variables_are_reported_and_unrelated_ones_ignored() {
         let others = ["JETON_ENDPOINTS", "JETON_TENANT"];
-        let suggestion = |name| misspelled([name], &others).pop();
+        let suggestion = |name| misspelled_variable_errors([name], &others).pop();
         for (name, known) in [
             ("JETON_DATADIR", "JETON_DATA_DIR"),
             ("JETON_DATA-DIR", "JETON_DATA_DIR"),

@@ -8,17 +8,17 @@ use jeton_raft::NodeConfig;
 use jeton_server_base::resources::memory;
 use jeton_tls::Files;
 
-use super::{Config, cluster_id};
+use super::{Config, parse_cluster_id};
 use crate::backups::BackupSettings;
 use crate::certificates::TlsSettings;
 
 /// Returns a port's advertised address, which defaults to its listen address.
-pub(super) fn advertised(setting: &str, listen_addr: SocketAddr) -> String {
+pub(super) fn advertised_address(setting: &str, listen_addr: SocketAddr) -> String {
     if setting.is_empty() { listen_addr.to_string() } else { setting.to_owned() }
 }
 
 impl Config {
-    pub(crate) fn backups(&self) -> BackupSettings {
+    pub(crate) fn backup_settings(&self) -> BackupSettings {
         BackupSettings {
             to: self.backup_to.clone(),
             every_s: self.backup_every_s,
@@ -31,7 +31,7 @@ impl Config {
         }
     }
 
-    pub(crate) fn tls(&self) -> TlsSettings {
+    pub(crate) fn tls_settings(&self) -> TlsSettings {
         let files = |paths: [&PathBuf; 3]| {
             let [certificate, key, authorities] = paths.map(PathBuf::clone);
             Files { certificate, key, authorities }
@@ -50,16 +50,16 @@ impl Config {
     }
 
     /// Builds the Raft node's configuration, given the bound addresses.
-    pub(crate) fn node(&self, client_addr: SocketAddr, peer_addr: SocketAddr) -> NodeConfig {
+    pub(crate) fn node_config(&self, client_addr: SocketAddr, peer_addr: SocketAddr) -> NodeConfig {
         let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let mut node = NodeConfig::new(self.data_dir.clone(), self.peer_listen);
 
-        node.peer_addr = advertised(&self.peer_advertise, peer_addr);
-        node.client_addr = advertised(&self.client_advertise, client_addr);
+        node.peer_addr = advertised_address(&self.peer_advertise, peer_addr);
+        node.client_addr = advertised_address(&self.client_advertise, client_addr);
         node.bootstrap_expect = self.bootstrap_expect;
         node.join = self.join.clone();
         let others = self.other_clusters.iter();
-        node.other_clusters = others.filter_map(|id| cluster_id(id)).collect();
+        node.other_clusters = others.filter_map(|id| parse_cluster_id(id)).collect();
         node.skip_commands = self.skip_commands.iter().filter_map(|id| id.parse().ok()).collect();
 
         node.timers = self.timers();

@@ -55,7 +55,7 @@ impl Entry for GatewayClient {
     fn from_fields(fields: GatewayClientFields) -> Result<Self, String> {
         let audience = fields.audience.as_ref().map(|audience| audience.0.as_str());
         let kind = parse_kind(fields.kind.as_ref().map(|kind| kind.0.as_str()), audience)?;
-        let reach = |key: &str, value: Option<Text>, default: Reach| match value {
+        let parse_reach = |key: &str, value: Option<Text>, default: Reach| match value {
             None => Ok(default),
             Some(text) => Reach::named(&text.0)
                 .ok_or_else(|| format!("has a {key} that is not \"own\", \"any\" or \"none\"")),
@@ -96,8 +96,8 @@ impl Entry for GatewayClient {
         Ok(Self {
             id: fields.id.0,
             tenant: fields.tenant.0,
-            revoke: reach("revoke", fields.revoke, default_revoke)?,
-            introspect: reach("introspect", fields.introspect, default_introspect)?,
+            revoke: parse_reach("revoke", fields.revoke, default_revoke)?,
+            introspect: parse_reach("introspect", fields.introspect, default_introspect)?,
             kind,
             secret_sha256,
             access_token_kind: fields.access_token_kind.map(|kind| kind.0),
@@ -146,7 +146,7 @@ pub(super) fn without_hashes(clients: &[GatewayClient]) -> String {
 }
 
 /// Validates the clients for [`super::Config::check`].
-pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
+pub(super) fn validation_errors(clients: &[GatewayClient]) -> Vec<String> {
     let mut problems = Vec::new();
     if clients.len() > CLIENTS_MAX {
         problems.push(format!("has {} entries: the limit is {CLIENTS_MAX}", clients.len()));
@@ -167,8 +167,9 @@ pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
         if client.revoke == Reach::None && client.introspect == Reach::None {
             report("may do nothing: set revoke or introspect to \"own\" or \"any\"".to_owned());
         }
-        let is_bounded = client.revoke != Reach::Any && client.introspect == Reach::None;
-        if client.kind == ClientKind::Public && !is_bounded {
+        let has_only_public_rights =
+            client.revoke != Reach::Any && client.introspect == Reach::None;
+        if client.kind == ClientKind::Public && !has_only_public_rights {
             report("is public: it may revoke its own tokens, and nothing else".to_owned());
         }
         if matches!(client.kind, ClientKind::ResourceServer { .. })
@@ -232,7 +233,7 @@ mod tests {
                     tenant = \"acme\", certificate = \"api.acme\", kind = \"resource_server\", \
                     audience = \"https://api\", access_token_kind = \"at\" }]";
         let clients = parse(text).expect("valid");
-        assert_eq!(problems(&clients), [""; 0]);
+        assert_eq!(validation_errors(&clients), [""; 0]);
         assert_eq!((clients[0].revoke, clients[0].introspect), (Reach::Own, Reach::None));
         assert_eq!((clients[1].revoke, clients[1].introspect), (Reach::None, Reach::Any));
         assert_eq!(parse(&clients.to_toml()).expect("valid"), clients);
@@ -240,7 +241,9 @@ mod tests {
         let overprivileged =
             "[{ id = \"a\", tenant = \"t\", kind = \"public\", revoke = \"any\" }]";
         assert!(
-            problems(&parse(overprivileged).expect("valid")).concat().contains("its own tokens")
+            validation_errors(&parse(overprivileged).expect("valid"))
+                .concat()
+                .contains("its own tokens")
         );
     }
 
@@ -265,9 +268,9 @@ mod tests {
         }
 
         // Rust's integer parser accepts "+1", but it is not a pair of hexadecimal digits.
-        let signs =
+        let hash_with_plus_signs =
             format!("[{{ id = \"a\", tenant = \"t\", secret_sha256 = \"{}\" }}]", "+1".repeat(32));
-        assert!(parse(&signs).is_err());
+        assert!(parse(&hash_with_plus_signs).is_err());
     }
 
     #[test]
@@ -278,17 +281,18 @@ mod tests {
                  revoke = \"own\" }}"
             )
         };
-        let other = HASH.replace('e', "0");
+        let other_hash = HASH.replace('e', "0");
         let validate = |entries: &[String]| {
-            problems(&parse(&format!("[{}]", entries.join(","))).expect("valid")).join("; ")
+            validation_errors(&parse(&format!("[{}]", entries.join(","))).expect("valid"))
+                .join("; ")
         };
 
         assert_eq!(
-            validate(&[entry("a", "t", HASH), entry("a", "u", &other), entry("b", "t", HASH)]),
+            validate(&[entry("a", "t", HASH), entry("a", "u", &other_hash), entry("b", "t", HASH)]),
             ""
         );
         assert!(
-            validate(&[entry("a", "t", HASH), entry("a", "t", &other)])
+            validate(&[entry("a", "t", HASH), entry("a", "t", &other_hash)])
                 .contains("same id and tenant")
         );
         assert!(

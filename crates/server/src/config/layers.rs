@@ -99,13 +99,13 @@ impl fmt::Display for Origin {
     }
 }
 
-fn list(faults: &[Fault]) -> String {
+fn format_faults(faults: &[Fault]) -> String {
     faults.iter().map(Fault::to_string).collect::<Vec<_>>().join("; ")
 }
 
 /// Suggests the closest known key, or else the command that lists all keys.
-fn advice(key: &str) -> String {
-    match nearest(key, KEYS.iter().map(|known| known.name)) {
+fn unknown_key_advice(key: &str) -> String {
+    match most_similar_name(key, KEYS.iter().map(|known| known.name)) {
         Some(known) => format!("did you mean `{known}`?"),
         None => "remove it; `jeton config default` prints all keys".to_owned(),
     }
@@ -121,7 +121,10 @@ const COMMON_ALIASES: [(&str, &str); 5] = [
 ];
 
 /// Returns the name in `known` that is closest to `key`, if it is similar enough.
-pub(super) fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
+pub(super) fn most_similar_name<'k>(
+    key: &str,
+    known: impl IntoIterator<Item = &'k str>,
+) -> Option<&'k str> {
     let target = COMMON_ALIASES.iter().find(|(name, _)| *name == key).map(|(_, target)| *target);
     let ranked = known.into_iter().map(|known| match target {
         Some(target) if target == known => (0, known),
@@ -177,12 +180,8 @@ impl Layers {
     /// # Errors
     /// Returns the first [`ConfigError`], which names the key and its origin.
     pub fn load(&self) -> Result<Config, ConfigError> {
-        let mut explained = self.explain();
-        if explained.faults.is_empty() {
-            Ok(explained.config)
-        } else {
-            Err(explained.faults.remove(0))
-        }
+        let mut report = self.explain();
+        if report.faults.is_empty() { Ok(report.config) } else { Err(report.faults.remove(0)) }
     }
 
     /// Merges and validates the layers. Reports each value's origin and all errors.
@@ -195,7 +194,8 @@ impl Layers {
 
         for known in KEYS {
             let name = Config::env_name(known.name);
-            if let Some((_, text)) = self.environment.iter().find(|(found, _)| *found == name) {
+            if let Some((_, text)) = self.environment.iter().find(|(variable, _)| *variable == name)
+            {
                 let origin = Origin::Environment(name);
                 match env_value_problem(known.name, text) {
                     Some(why) => {

@@ -87,7 +87,7 @@ impl Entry for Limit {
 }
 
 /// Reports duplicate entries for [`super::Config::check`].
-pub(super) fn problems(limits: &[Limit]) -> impl Iterator<Item = String> {
+pub(super) fn validation_errors(limits: &[Limit]) -> impl Iterator<Item = String> {
     limits.iter().enumerate().filter_map(|(index, limit)| {
         let is_duplicate = limits[..index].iter().any(|earlier| earlier.target == limit.target);
         let entry = index + 1;
@@ -109,10 +109,10 @@ mod tests {
         assert_eq!(limits[0].target, LimitTarget::Identity(None));
         assert_eq!(limits[1].target, LimitTarget::Tenant(Some("a b".to_owned())));
         assert_eq!(Setting::to_toml(&limits), text);
-        assert_eq!(problems(&limits).count(), 0);
+        assert_eq!(validation_errors(&limits).count(), 0);
 
         let twice = [limits.clone(), limits].concat();
-        assert_eq!(problems(&twice).count(), 2);
+        assert_eq!(validation_errors(&twice).count(), 2);
     }
 
     #[test]

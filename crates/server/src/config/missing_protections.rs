@@ -8,7 +8,7 @@ use jeton_tls::Mode;
 use super::Config;
 
 /// Returns the missing protections, each with a machine-readable name and a description.
-pub(crate) fn unprotected(config: &Config) -> Vec<(&'static str, &'static str)> {
+pub(crate) fn find_missing_protections(config: &Config) -> Vec<(&'static str, &'static str)> {
     let is_exposed = |address: SocketAddr| !address.ip().is_loopback();
     let mut missing = Vec::new();
 

@@ -61,8 +61,8 @@ mod tests {
         ];
         let flags = flags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
 
-        let explained = Layers { flags: flags.collect(), ..Layers::default() }.explain();
-        let redacted = explained.config.without_secrets();
+        let report = Layers { flags: flags.collect(), ..Layers::default() }.explain();
+        let redacted = report.config.without_secrets();
         assert!(!redacted.contains("5ec4e7"), "{redacted}");
 
         for line in [

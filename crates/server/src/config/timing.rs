@@ -6,7 +6,7 @@ use std::time::Duration;
 use jeton_raft::Timers;
 
 use super::Config;
-use super::check::Faults;
+use super::check::ValidationErrors;
 use super::setting::keyword_enum;
 use jeton_core::ids::millis;
 
@@ -53,7 +53,7 @@ impl Config {
         self
     }
 
-    pub(super) fn check_timers(&self, faults: &mut Faults) {
+    pub(super) fn check_timers(&self, faults: &mut ValidationErrors) {
         let Timers { heartbeat, election_min, election_max } = self.timers();
         let heartbeat = millis(heartbeat);
         let election_min = millis(election_min);

@@ -38,7 +38,7 @@ impl Entry for TokenKeys {
 }
 
 /// Validates the entries for [`super::Config::check`].
-pub(super) fn problems(entries: &[TokenKeys]) -> impl Iterator<Item = String> {
+pub(super) fn validation_errors(entries: &[TokenKeys]) -> impl Iterator<Item = String> {
     entries.iter().enumerate().filter_map(|(index, keys)| {
         let error = jeton_wire::check::tenant(&keys.tenant).err()?;
         Some(format!("entry {}: {error}", index + 1))

@@ -61,9 +61,9 @@ pub(crate) struct Gate {
 
 impl Gate {
     /// Converts the gate into the client port's root service.
-    pub(crate) fn service(self) -> LocalService {
+    pub(crate) fn into_service(self) -> LocalService {
         LocalService::from_fn(move |request| {
-            port::unread_body::discard_after(request, |request| self.handle(request))
+            port::unread_body::drain_body_on_refusal(request, |request| self.handle(request))
         })
     }
 
@@ -102,11 +102,11 @@ impl Gate {
 
         let caller = access::caller(request.extensions());
         // A path that is not an API method passes here, because its handler does the access check.
-        let admitted = port::method(&request).is_none_or(|method| {
+        let is_authorized = port::api_method_name(&request).is_none_or(|method| {
             self.access.check(&method, &caller, None).is_ok()
                 && self.access.can_identify_locally(&caller)
         });
-        if admitted {
+        if is_authorized {
             handle_with_backpressure(port, request)
         } else {
             Box::pin(handle_after_catch_up(port.clone(), Arc::clone(&self.access), caller, request))
@@ -122,7 +122,7 @@ impl Gate {
 
     fn handle_before_start(&self, request: Request<Body>) -> ResponseFuture {
         if !port::is_grpc(&request) {
-            let response = port::before_start(&self.progress, &request);
+            let response = port::response_before_start(&self.progress, &request);
             return Box::pin(async { Ok(response) });
         }
 
@@ -169,16 +169,16 @@ async fn handle_after_catch_up(
     caller: Arc<Caller>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
-    let received = Instant::now();
-    let deadline = port::deadline(&request).min(received + CATCH_UP_TIMEOUT);
-    let method = port::method(&request).unwrap_or_default();
+    let received_at = Instant::now();
+    let deadline = port::deadline(&request).min(received_at + CATCH_UP_TIMEOUT);
+    let method = port::api_method_name(&request).unwrap_or_default();
     if let Err(failure) = access.authorize(&method, &caller, None, deadline).await {
         return Ok(port.refuse(&request, failure));
     }
     drop(method);
 
     // The time spent catching up counts towards the request's deadline.
-    request.extensions_mut().insert(ReceivedAt(received));
+    request.extensions_mut().insert(ReceivedAt(received_at));
     handle_with_backpressure(&port, request).await
 }
 

@@ -74,8 +74,12 @@ pub(crate) async fn serve(
         };
 
         // The stream must stay pending, because tonic shuts down when it ends.
-        let single = stream::iter([io::Result::Ok(connection)]).chain(stream::pending());
-        servers.spawn(server.clone().serve_with_incoming_shutdown(gate.clone(), single, shutdown));
+        let single_connection = stream::iter([io::Result::Ok(connection)]).chain(stream::pending());
+        servers.spawn(server.clone().serve_with_incoming_shutdown(
+            gate.clone(),
+            single_connection,
+            shutdown,
+        ));
     }
 
     // Dropping the listener closes the port. Then wait for the open connections to finish.

@@ -51,7 +51,7 @@ impl RelayHandler for RelayedCalls {
     }
 
     fn handle_read(&self, request: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>> {
-        if RedisServer::is_relayed(&request) {
+        if RedisServer::is_script_call(&request) {
             let redis = self.redis.upgrade();
             return Box::pin(async move { redis?.run_relayed(&request).await });
         }

@@ -26,7 +26,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_millis(250);
 const DISCARD_BYTES_MAX: usize = 64 * 1024;
 
 /// Runs `handler`. If it refuses the request, drains the unread body before responding.
-pub(crate) fn discard_after(
+pub(crate) fn drain_body_on_refusal(
     request: Request<Body>,
     handler: impl FnOnce(Request<Body>) -> ResponseFuture,
 ) -> ResponseFuture {
@@ -34,13 +34,14 @@ pub(crate) fn discard_after(
         return handler(request);
     }
 
-    let (owner, mut returned) = oneshot::channel();
-    let pending = handler(request.map(|body| Body::new(LentBody { body, owner: Some(owner) })));
+    let (owner, mut unread_body) = oneshot::channel();
+    let response_future =
+        handler(request.map(|body| Body::new(ReclaimableBody { body, owner: Some(owner) })));
 
     Box::pin(async move {
-        let response = pending.await?;
+        let response = response_future.await?;
         if !response.status().is_success()
-            && let Ok(body) = returned.try_recv()
+            && let Ok(body) = unread_body.try_recv()
         {
             // If the body doesn't arrive in time, respond anyway and let the stream be reset.
             let _ = timeout(DISCARD_TIMEOUT, discard(body)).await;
@@ -60,12 +61,12 @@ async fn discard(mut body: Body) {
 
 /// A request body that is sent back through `owner` if the handler drops it without reading all of
 /// it.
-struct LentBody {
+struct ReclaimableBody {
     body: Body,
     owner: Option<oneshot::Sender<Body>>,
 }
 
-impl http_body::Body for LentBody {
+impl http_body::Body for ReclaimableBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -85,7 +86,7 @@ impl http_body::Body for LentBody {
     }
 }
 
-impl Drop for LentBody {
+impl Drop for ReclaimableBody {
     fn drop(&mut self) {
         if let Some(owner) = self.owner.take().filter(|_| !self.body.is_end_stream()) {
             // Sending fails if the response has already been sent. The body is then no longer
@@ -118,7 +119,10 @@ mod tests {
             let request = Request::post("/").version(Version::HTTP_2).body(Body::new(body));
 
             let started = Instant::now();
-            assert_eq!(discard_after(request.unwrap(), refuse).await.unwrap().status(), 401);
+            assert_eq!(
+                drain_body_on_refusal(request.unwrap(), refuse).await.unwrap().status(),
+                401
+            );
             assert_eq!(started.elapsed(), delay.min(DISCARD_TIMEOUT));
         }
     }

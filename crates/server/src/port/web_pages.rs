@@ -36,7 +36,7 @@ pub(crate) struct OriginPolicy {
 
 impl OriginPolicy {
     pub(crate) fn new(advertised: &str, origins: &[String]) -> Self {
-        let origins = origins.iter().map(|origin| normalized(origin)).collect();
+        let origins = origins.iter().map(|origin| normalize_origin(origin)).collect();
         Self { advertised: advertised.parse().ok(), origins }
     }
 
@@ -72,7 +72,8 @@ impl OriginPolicy {
             self.is_trusted_host(page.host())
                 && (is_same_origin || [host, self.advertised.as_ref()].contains(&Some(&page)))
         };
-        self.origins.contains(&normalized(origin)) || authority(origin).is_some_and(is_own_page)
+        self.origins.contains(&normalize_origin(origin))
+            || authority(origin).is_some_and(is_own_page)
     }
 
     fn accepts_host(&self, host: &Authority) -> bool {
@@ -93,8 +94,8 @@ impl OriginPolicy {
 }
 
 /// Returns an error message if a configured origin is invalid.
-pub(crate) fn problem(origin: &str) -> Option<String> {
-    let is_origin = authority(&normalized(origin)).is_some_and(|address| {
+pub(crate) fn origin_error(origin: &str) -> Option<String> {
+    let is_origin = authority(&normalize_origin(origin)).is_some_and(|address| {
         !address.host().is_empty() && !address.as_str().contains(['@', '*'])
     });
     (!is_origin).then(|| {
@@ -105,7 +106,7 @@ pub(crate) fn problem(origin: &str) -> Option<String> {
 }
 
 /// Normalizes an origin to the form that browsers send.
-fn normalized(origin: &str) -> String {
+fn normalize_origin(origin: &str) -> String {
     let origin = origin.trim().trim_end_matches('/').to_ascii_lowercase();
     let default_port = if origin.starts_with("https:") { ":443" } else { ":80" };
     origin.strip_suffix(default_port).unwrap_or(&origin).to_owned()

@@ -53,28 +53,28 @@ pub enum LogFormat {
 
 /// Appends the `openraft` directives to a filter, unless the filter mentions openraft. Ignores
 /// whitespace. An empty filter means the default, so that it doesn't silence the log.
-fn directives(filter: &str, openraft: &str) -> String {
-    let parts: Vec<&str> = parts(filter).collect();
+fn expand_filter(filter: &str, openraft: &str) -> String {
+    let parts: Vec<&str> = split_directives(filter).collect();
     let filter = if parts.is_empty() { DEFAULT_FILTER.to_owned() } else { parts.join(",") };
     if filter.contains("openraft") { filter } else { format!("{filter},{openraft}") }
 }
 
-fn parts(filter: &str) -> impl Iterator<Item = &str> {
+fn split_directives(filter: &str) -> impl Iterator<Item = &str> {
     filter.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
-fn filter(text: &str, openraft: &str) -> Result<EnvFilter, LoggingError> {
-    EnvFilter::try_new(directives(text, openraft)).map_err(LoggingError::Filter)
+fn parse_filter(text: &str, openraft: &str) -> Result<EnvFilter, LoggingError> {
+    EnvFilter::try_new(expand_filter(text, openraft)).map_err(LoggingError::Filter)
 }
 
 /// Returns an error message if a filter is invalid. Also rejects bare words such as "warning",
 /// which would be parsed as a module name and silence everything else.
-pub(crate) fn problem(text: &str) -> Option<String> {
+pub(crate) fn filter_error(text: &str) -> Option<String> {
     const LEVELS: &str = "error, warn, info, debug, trace or off";
     // Libraries that write log lines; our own modules begin with `jeton`.
     const LIBRARIES: [&str; 7] = ["axum", "hyper", "mio", "openraft", "tokio", "tonic", "tower"];
 
-    if let Err(LoggingError::Filter(error)) = filter(text, OPENRAFT_NOISE_FILTER) {
+    if let Err(LoggingError::Filter(error)) = parse_filter(text, OPENRAFT_NOISE_FILTER) {
         return Some(format!(
             "is not a valid filter ({error}): try \"info\" or \"info,jeton_raft=debug\"; levels \
              are {LEVELS}"
@@ -86,7 +86,7 @@ pub(crate) fn problem(text: &str) -> Option<String> {
         let is_module = part.starts_with("jeton") || LIBRARIES.contains(part);
         is_word && !is_module && part.parse::<LevelFilter>().is_err()
     };
-    let word = parts(text).find(is_unknown_level)?;
+    let word = split_directives(text).find(is_unknown_level)?;
     Some(format!(
         "names \"{word}\", which is not a level: levels are {LEVELS}; to log everything of a \
          module, write \"{word}=trace\""
@@ -116,7 +116,8 @@ impl FilterHandle {
     /// # Errors
     /// Fails if the filter is invalid or can't be installed. The old filter then stays in effect.
     pub fn set_filter(&self, text: &str) -> Result<(), LoggingError> {
-        (self.replace)(filter(text, OPENRAFT_NOISE_FILTER)?).map_err(LoggingError::ReloadFailed)?;
+        (self.replace)(parse_filter(text, OPENRAFT_NOISE_FILTER)?)
+            .map_err(LoggingError::ReloadFailed)?;
         text.clone_into(&mut self.filter.lock());
         Ok(())
     }
@@ -124,7 +125,7 @@ impl FilterHandle {
     /// Silences openraft during shutdown, when its errors are expected. Has no effect if the
     /// configured filter mentions openraft.
     pub fn silence_for_shutdown(&self) {
-        let quiet = filter(&self.filter.lock(), OPENRAFT_SHUTDOWN_FILTER);
+        let quiet = parse_filter(&self.filter.lock(), OPENRAFT_SHUTDOWN_FILTER);
         // Ignore errors: at worst, openraft's messages still appear in the log.
         let _ = quiet.map(|filter| (self.replace)(filter));
     }
@@ -200,7 +201,7 @@ impl io::Write for LogLine {
 /// Fails if the filter is invalid, or logging is already set up.
 pub fn init(log_filter: &str, format: LogFormat) -> Result<FilterHandle, LoggingError> {
     let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter(log_filter, OPENRAFT_NOISE_FILTER)?)
+        .with_env_filter(parse_filter(log_filter, OPENRAFT_NOISE_FILTER)?)
         .with_writer(LogWriter);
     // Don't report failed writes. The report would go to stderr, too, and panic if stderr is
     // closed.
@@ -231,37 +232,37 @@ mod tests {
     #[test]
     fn openraft_noise_is_filtered_unless_requested() {
         for filter in ["info", "", "warn,jeton_raft=debug"] {
-            let expanded = directives(filter, OPENRAFT_NOISE_FILTER);
+            let expanded = expand_filter(filter, OPENRAFT_NOISE_FILTER);
             assert!(expanded.contains("openraft::replication=error"), "{expanded}");
             assert!(EnvFilter::try_new(&expanded).is_ok(), "{expanded}");
         }
 
         assert_eq!(
-            directives("info,openraft=debug", OPENRAFT_SHUTDOWN_FILTER),
+            expand_filter("info,openraft=debug", OPENRAFT_SHUTDOWN_FILTER),
             "info,openraft=debug"
         );
         assert_eq!(
-            directives("info, openraft=debug ,", OPENRAFT_NOISE_FILTER),
+            expand_filter("info, openraft=debug ,", OPENRAFT_NOISE_FILTER),
             "info,openraft=debug",
             "whitespace and trailing commas are ignored"
         );
         assert_eq!(
-            directives(" ", OPENRAFT_NOISE_FILTER),
-            directives("info", OPENRAFT_NOISE_FILTER),
+            expand_filter(" ", OPENRAFT_NOISE_FILTER),
+            expand_filter("info", OPENRAFT_NOISE_FILTER),
             "an empty filter means the default"
         );
     }
 
     #[test]
     fn unknown_log_level_is_reported() {
-        for silent in ["warning", "info,verbose", "ERR", "jeton_raft=warning", "debug,=x"] {
-            let error = problem(silent).unwrap_or_else(|| panic!("{silent} was accepted"));
-            assert!(error.contains("error, warn, info"), "{silent}: {error}");
+        for invalid in ["warning", "info,verbose", "ERR", "jeton_raft=warning", "debug,=x"] {
+            let error = filter_error(invalid).unwrap_or_else(|| panic!("{invalid} was accepted"));
+            assert!(error.contains("error, warn, info"), "{invalid}: {error}");
         }
 
         for good in ["", "info", "WARN", "off", "info, jeton_raft=debug", "jeton_raft", "h2::proto"]
         {
-            assert_eq!(problem(good), None, "{good}");
+            assert_eq!(filter_error(good), None, "{good}");
         }
     }
 }

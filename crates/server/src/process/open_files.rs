@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn the_soft_limit_is_raised_to_the_hard_one() {
+    fn open_file_limit_is_raised_to_the_hard_limit() {
         let files = raise_limit();
         let hard = getrlimit(Resource::Nofile).maximum;
         assert_eq!(hard.map_or(usize::MAX, |hard| hard as usize), files);

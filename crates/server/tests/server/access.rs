@@ -69,27 +69,27 @@ async fn batch_check_evaluates_each_access_token_separately() {
     assert_eq!(denial_bases(response), [None; 5]);
 
     // Revoke the token "a" by its `jti`, and then all of Alice's logins.
-    let denied = rig
+    let revocation = rig
         .revocations()
         .revoke_access_token(with_deadline(revoke_request("a", 20)))
         .await
         .expect("a response");
     let revoked = Outcome::Result(v1::RevocationResult::Revoked.into());
-    assert_eq!(denied.into_inner().outcome, Some(revoked));
+    assert_eq!(revocation.into_inner().outcome, Some(revoked));
 
-    let cut = v1::RevokeWhereRequest {
+    let revoke_alice = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: name(21),
         subject: "alice".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    rig.revocations().revoke_where(with_deadline(cut)).await.expect("a response");
+    rig.revocations().revoke_where(with_deadline(revoke_alice)).await.expect("a response");
 
     // Only the token "b" is still active. `Unspecified` stands for that here.
-    let found = denial_bases(check(&rig, tokens(before)).await);
-    let want = [Basis::Jti, Basis::Unspecified, Basis::Position, Basis::Iat, Basis::Family];
-    let want = want.map(|basis| (basis != Basis::Unspecified).then_some(basis));
-    assert_eq!(found, want);
+    let actual = denial_bases(check(&rig, tokens(before)).await);
+    let expected = [Basis::Jti, Basis::Unspecified, Basis::Position, Basis::Iat, Basis::Family];
+    let expected = expected.map(|basis| (basis != Basis::Unspecified).then_some(basis));
+    assert_eq!(actual, expected);
 
     // A batch of the maximum size is accepted.
     let many = denial_bases(check(&rig, vec![with_jti("a"); 256]).await);

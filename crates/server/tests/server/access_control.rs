@@ -202,14 +202,14 @@ impl SecuredServer {
         Self { rig, keys }
     }
 
-    fn header(&self, caller: char) -> Option<String> {
+    fn authorization_header(&self, caller: char) -> Option<String> {
         self.keys.get(&caller).map(|key| format!("Bearer {}", key.reveal()))
     }
 
     /// Builds a gRPC request with the caller's API key.
     fn request_as<T>(&self, caller: char, message: T) -> Request<T> {
         let mut request = with_deadline(message);
-        if let Some(header) = self.header(caller) {
+        if let Some(header) = self.authorization_header(caller) {
             request.metadata_mut().insert("authorization", header.parse().expect("a header"));
         }
         request
@@ -217,7 +217,7 @@ impl SecuredServer {
 
     async fn http(&self, caller: char, method: &str, path: &str, body: &str) -> HttpResponse {
         let mut headers = vec![("content-type", "application/json")];
-        let header = self.header(caller);
+        let header = self.authorization_header(caller);
         headers.extend(header.as_deref().map(|header| ("authorization", header)));
         request(self.rig.addr, method, path, &headers, body.as_bytes()).await
     }
@@ -226,7 +226,7 @@ impl SecuredServer {
 impl SecuredServer {
     /// Returns the status of a `GET` without reading the body, which may be an endless stream.
     async fn status(&self, caller: char, path: &str) -> u16 {
-        let key = self.header(caller).map(|key| format!("Authorization: {key}\r\n"));
+        let key = self.authorization_header(caller).map(|key| format!("Authorization: {key}\r\n"));
         let key = key.unwrap_or_default();
         let mut stream = TcpStream::connect(self.rig.addr).await.expect("a connection");
         let head = format!("GET {path} HTTP/1.1\r\nHost: node\r\n{key}\r\n");
@@ -242,9 +242,9 @@ impl SecuredServer {
 impl SecuredServer {
     /// Asserts that the audit log has a line for each refusal, and contains no API key.
     async fn assert_audited(&self, mut refused: Vec<(String, char)>) {
-        let enough =
+        let has_all_refusals =
             |lines: &[Value]| lines.iter().filter(is_refusal_line).count() >= refused.len();
-        let lines = audit::lines(&self.rig, enough).await;
+        let lines = audit::wait_for_audit_lines(&self.rig, has_all_refusals).await;
         let written = lines.iter().filter(is_refusal_line).map(|line| {
             let caller = line["user.name"].as_str().and_then(|name| name.chars().next());
             (line["event.action"].as_str().expect("a name").to_owned(), caller.unwrap_or(ANONYMOUS))
@@ -351,7 +351,7 @@ async fn every_method_and_path_admits_only_permitted_roles() {
 
     // The OAuth endpoints authenticate OAuth clients, and reject API keys.
     for path in ["/oauth2/introspect", "/t/acme/oauth2/revoke"] {
-        let header = server.header('a').expect("a key");
+        let header = server.authorization_header('a').expect("a key");
         let headers =
             [("content-type", "application/x-www-form-urlencoded"), ("authorization", &header)];
         let response = request(server.rig.addr, "POST", path, &headers, b"token=x").await;
@@ -372,12 +372,14 @@ async fn support_role_can_revoke_only_by_subject() {
     };
 
     for dry in [true, false] {
-        let one = revoke(json!({ "tenant": TENANT, "subject": "alice", "dryRun": dry })).await;
-        assert_eq!(one.status, 200, "{one:?}");
-        let all = revoke(json!({ "tenant": TENANT, "client": "web", "dryRun": dry })).await;
-        assert_eq!(all.status, 403, "{all:?}");
-        let other = revoke(json!({ "tenant": "other", "subject": "alice", "dryRun": dry })).await;
-        assert_eq!(other.status, 403, "{other:?}");
+        let by_subject =
+            revoke(json!({ "tenant": TENANT, "subject": "alice", "dryRun": dry })).await;
+        assert_eq!(by_subject.status, 200, "{by_subject:?}");
+        let by_client = revoke(json!({ "tenant": TENANT, "client": "web", "dryRun": dry })).await;
+        assert_eq!(by_client.status, 403, "{by_client:?}");
+        let in_other_tenant =
+            revoke(json!({ "tenant": "other", "subject": "alice", "dryRun": dry })).await;
+        assert_eq!(in_other_tenant.status, 403, "{in_other_tenant:?}");
     }
     server.rig.stop().await;
 }
@@ -518,7 +520,7 @@ async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() 
 
     // The audit lines of refused operations carry the trace id.
     let traced = |line: &Value| is_refusal_line(&line) && line["trace.id"] == trace;
-    audit::lines(&server.rig, |lines| lines.iter().any(traced)).await;
+    audit::wait_for_audit_lines(&server.rig, |lines| lines.iter().any(traced)).await;
     server.rig.stop().await;
 }
 
@@ -533,13 +535,13 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
     let (sender, receiver) = tokio::sync::mpsc::channel(8);
     sender.send(v1::WatchRequest { request: Some(start) }).await.expect("sent");
     let request = server.request_as('r', tokio_stream::wrappers::ReceiverStream::new(receiver));
-    let watching = WatchServiceClient::new(server.rig.channel.clone()).watch(request).await;
-    let mut watching = watching.expect("the caller may watch").into_inner();
-    watching.message().await.expect("the watch has started");
+    let watch_stream = WatchServiceClient::new(server.rig.channel.clone()).watch(request).await;
+    let mut watch_stream = watch_stream.expect("the caller may watch").into_inner();
+    watch_stream.message().await.expect("the watch has started");
 
     // Start calls whose bodies arrive only after the caller's identity is removed.
     let body = json!({ "tenant": TENANT }).to_string();
-    let mut late = Vec::new();
+    let mut pending_calls = Vec::new();
     for (path, body) in [
         ("/v1/RevocationService/CheckAccess", body.as_str()),
         ("/admin/v1/ClusterService/GetStatus", "{}"),
@@ -548,12 +550,12 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
         let head = format!(
             "POST {path} HTTP/1.1\r\nHost: node\r\nAuthorization: {}\r\nContent-Type: \
              application/json\r\nJeton-Deadline-Ms: 30000\r\nContent-Length: {}\r\n\r\n",
-            server.header('r').expect("a key"),
+            server.authorization_header('r').expect("a key"),
             body.len()
         );
         let mut call = TcpStream::connect(server.rig.addr).await.expect("a connection");
         call.write_all(head.as_bytes()).await.expect("sent");
-        late.push((path, body, call));
+        pending_calls.push((path, body, call));
     }
 
     // The operator removes the identity `r`.
@@ -570,7 +572,7 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
     assert_eq!(failure.code(), Code::Unauthenticated);
     assert!(failure.message().contains("no identity has this API key"), "{failure:?}");
 
-    for (path, body, mut call) in late {
+    for (path, body, mut call) in pending_calls {
         call.write_all(body.as_bytes()).await.expect("sent");
         let mut response = [0; 12];
         call.read_exact(&mut response).await.expect("an answer");
@@ -586,7 +588,7 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
     };
     let reauthenticate = server.request_as('a', reauthenticate);
     server.rig.revocations().require_reauthentication(reauthenticate).await.expect("done");
-    let ended = watching.message().await.expect_err("the watch must fail");
-    assert_eq!(ended.code(), Code::Unauthenticated);
+    let watch_error = watch_stream.message().await.expect_err("the watch must fail");
+    assert_eq!(watch_error.code(), Code::Unauthenticated);
     server.rig.stop().await;
 }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use crate::audit::lines;
+use crate::audit::wait_for_audit_lines;
 use crate::pipelines::blocked_read;
 use crate::redis::Redis;
 use crate::rig::{CLIENT, Rig, TENANT, TEST_TIMEOUT, config, with_deadline};
@@ -36,7 +36,7 @@ enum Endpoint {
     GlobalRevocationByKey,
     SharedSignals,
     RedisFlush,
-    RedisFlushBesideScript,
+    RedisFlushInScriptTransaction,
 }
 
 /// Each endpoint and its action name in the audit log.
@@ -51,7 +51,7 @@ const ENDPOINTS: [(Endpoint, &str); 11] = [
     (Endpoint::GlobalRevocationByKey, "RevokeWhere"),
     (Endpoint::SharedSignals, "ChangeStream"),
     (Endpoint::RedisFlush, "FlushKeys"),
-    (Endpoint::RedisFlushBesideScript, "FlushKeys"),
+    (Endpoint::RedisFlushInScriptTransaction, "FlushKeys"),
 ];
 
 /// The admission result as a caller sees it, independent of the protocol.
@@ -196,8 +196,8 @@ async fn try_revoke(
     redis: &mut Redis,
 ) -> AdmissionOutcome {
     const JSON: &str = "application/json";
-    let by_key = format!("Bearer {}", caller.key.reveal());
-    let by_secret =
+    let bearer_auth = format!("Bearer {}", caller.key.reveal());
+    let basic_auth =
         format!("Basic {}", encode_base64(format!("{}:secret", caller.client).as_bytes()));
 
     let post = async |path: &str, authorization: &str, content_type: &str, body: String| {
@@ -209,8 +209,9 @@ async fn try_revoke(
             AdmissionOutcome::from_error(&response.body)
         }
     };
-    let api = async |path: &str, body: Value| post(path, &by_key, JSON, body.to_string()).await;
-    let global = "/t/acme/oauth2/global-token-revocation";
+    let api =
+        async |path: &str, body: Value| post(path, &bearer_auth, JSON, body.to_string()).await;
+    let global_revocation_path = "/t/acme/oauth2/global-token-revocation";
     let user = json!({ "sub_id": { "format": "opaque", "id": "alice" } });
 
     let mut bytes = [0; 16];
@@ -260,17 +261,18 @@ async fn try_revoke(
         }
         Endpoint::OAuthRevocation => {
             let content_type = "application/x-www-form-urlencoded";
-            post("/oauth2/revoke", &by_secret, content_type, format!("token={}", login.token)).await
+            post("/oauth2/revoke", &basic_auth, content_type, format!("token={}", login.token))
+                .await
         }
         Endpoint::GlobalRevocationByClient => {
-            post(global, &by_secret, JSON, user.to_string()).await
+            post(global_revocation_path, &basic_auth, JSON, user.to_string()).await
         }
-        Endpoint::GlobalRevocationByKey => api(global, user).await,
+        Endpoint::GlobalRevocationByKey => api(global_revocation_path, user).await,
         Endpoint::SharedSignals => api("/t/acme/ssf/stream", json!({})).await,
         Endpoint::RedisFlush => {
             AdmissionOutcome::from_redis_reply(&redis.execute(&["FLUSHDB"]).await)
         }
-        Endpoint::RedisFlushBesideScript => {
+        Endpoint::RedisFlushInScriptTransaction => {
             let reply = redis.execute(&["MULTI"]).await;
             if reply != "OK" {
                 return AdmissionOutcome::from_redis_reply(&reply);
@@ -285,7 +287,7 @@ async fn try_revoke(
 /// Waits for a matching audit line of this caller, and checks its address and tenant.
 async fn wait_for_audit_line(rig: &Rig, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
     let is_match = |line: &Value| line["user.name"] == name && is_wanted(line);
-    let all = lines(rig, |lines| lines.iter().any(is_match)).await;
+    let all = wait_for_audit_lines(rig, |lines| lines.iter().any(is_match)).await;
     let line = all.into_iter().find(is_match).expect("the line");
     assert_eq!((&line["source.ip"], &line["jeton.tenant"]), (&json!("127.0.0.1"), &json!(TENANT)));
     line
@@ -300,12 +302,14 @@ async fn every_endpoint_audits_revocations_and_refused_callers() {
 
         // A caller without permission is refused, and the refusal is audited.
         let mut redis = forbidden.redis(&rig).await;
-        let before = lines(&rig, |lines| lines.len() > 1).await.len();
+        let line_count = wait_for_audit_lines(&rig, |lines| lines.len() > 1).await.len();
         let outcome = try_revoke(&rig, endpoint, &forbidden, &login, &mut redis).await;
         assert_eq!(outcome, AdmissionOutcome::Forbidden, "{endpoint:?}");
 
-        let refusal = lines(&rig, |lines| lines.len() > before).await.remove(before);
-        let is_redis = matches!(endpoint, Endpoint::RedisFlush | Endpoint::RedisFlushBesideScript);
+        let refusal =
+            wait_for_audit_lines(&rig, |lines| lines.len() > line_count).await.remove(line_count);
+        let is_redis =
+            matches!(endpoint, Endpoint::RedisFlush | Endpoint::RedisFlushInScriptTransaction);
         // A Redis caller is anonymous after its failed `AUTH`, which the previous line records.
         let name = if is_redis { Value::Null } else { forbidden.audit_name(endpoint).into() };
         assert_eq!((&refusal["user.name"], &refusal["event.outcome"]), (&name, &json!("failure")));

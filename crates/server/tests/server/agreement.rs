@@ -37,7 +37,7 @@ struct Login {
     has_session_claim: bool,
     has_device_claim: bool,
     /// The form body of the token's introspection request.
-    form: String,
+    introspection_body: String,
 }
 
 impl Login {
@@ -70,7 +70,7 @@ impl Fixture {
         usize::from(byte[0]) % limit
     }
 
-    fn recent(&self) -> &[Login] {
+    fn recent_logins(&self) -> &[Login] {
         &self.logins[self.logins.len().saturating_sub(RECENT_LOGINS)..]
     }
 
@@ -104,9 +104,9 @@ impl Fixture {
             has_family_claim: self.random_below(4) > 0,
             has_session_claim: self.random_below(4) > 0,
             has_device_claim: self.random_below(2) > 0,
-            form: String::new(),
+            introspection_body: String::new(),
         };
-        login.form = format!("token={}", self.sign(&login));
+        login.introspection_body = format!("token={}", self.sign(&login));
         self.logins.push(login);
         Ok(())
     }
@@ -137,9 +137,10 @@ impl Fixture {
 
     /// Revokes or suspends a login in the way that `method` selects. After a suspension, returns
     /// the target that must be resumed.
-    async fn end(&self, login: &Login, method: usize) -> Result<Option<Suspendable>, Error> {
+    async fn end_login(&self, login: &Login, method: usize) -> Result<Option<Suspendable>, Error> {
         let tenant = &self.tenant;
-        let revoke = async |cut| tenant.revoke_where(cut, TEST_TIMEOUT).await.map(|_| None);
+        let revoke =
+            async |criteria| tenant.revoke_where(criteria, TEST_TIMEOUT).await.map(|_| None);
         let suspend = async |target: Suspendable| {
             tenant.suspend(target.clone(), None, TEST_TIMEOUT).await.map(|_| Some(target))
         };
@@ -160,23 +161,26 @@ impl Fixture {
             11 => suspend(Suspendable::Subject(SubjectId::new(subject).expect("an id"))).await,
             12 => suspend(Suspendable::Client(ClientId::new(client).expect("an id"))).await,
             _ => {
-                assert_revocation_ok(&post(&self.rig, REVOKE, OPS_AUTH, &login.form).await);
+                assert_revocation_ok(
+                    &post(&self.rig, REVOKE, OPS_AUTH, &login.introspection_body).await,
+                );
                 Ok(None)
             }
         }
     }
 
     /// Asserts that all checks agree on the recent tokens. Returns whether each token is active.
-    async fn compare(&self, step: &str) -> Result<Vec<bool>, Error> {
-        let claims: Vec<_> = self.recent().iter().map(Login::claims).collect();
+    async fn assert_checks_agree(&self, step: &str) -> Result<Vec<bool>, Error> {
+        let claims: Vec<_> = self.recent_logins().iter().map(Login::claims).collect();
         let checked =
             self.tenant.check_access(&claims, Consistency::Linearizable, TEST_TIMEOUT).await?;
         let view = self.fresh_view().await?;
 
-        for (login, access) in self.recent().iter().zip(&checked.value) {
+        for (login, access) in self.recent_logins().iter().zip(&checked.value) {
             let claims = login.claims();
             let is_active = *access == Access::Active;
-            let introspected = post(&self.rig, INTROSPECT, API_AUTH, &login.form).await.json();
+            let introspected =
+                post(&self.rig, INTROSPECT, API_AUTH, &login.introspection_body).await.json();
             assert_eq!(introspected["active"], is_active, "{step}: {claims:?} is {access:?}");
 
             // A view can't look up a token's login, so the token must name its family and session.
@@ -225,9 +229,11 @@ async fn introspection_and_views_deny_tokens_that_check_access_denies() -> Resul
             fixture.log_in((fixture.random_below(2) == 0).then_some(first)).await?;
 
             // End the first login in two of three cases, and otherwise the second.
-            let suspended =
-                fixture.end(&fixture.logins[first + fixture.random_below(3) / 2], method).await?;
-            results.extend(fixture.compare(&format!("seed {seed}, way {method}")).await?);
+            let suspended = fixture
+                .end_login(&fixture.logins[first + fixture.random_below(3) / 2], method)
+                .await?;
+            results
+                .extend(fixture.assert_checks_agree(&format!("seed {seed}, way {method}")).await?);
             if let Some(target) = suspended {
                 fixture.tenant.resume(target, TEST_TIMEOUT).await?;
             }

@@ -16,7 +16,7 @@ use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, id, with_deadline};
 use crate::web::request;
 
 /// Polls the server's `audit.jsonl` until its lines satisfy `is_complete`, and returns them.
-pub async fn lines(rig: &Rig, is_complete: impl Fn(&[Value]) -> bool) -> Vec<Value> {
+pub async fn wait_for_audit_lines(rig: &Rig, is_complete: impl Fn(&[Value]) -> bool) -> Vec<Value> {
     let file = rig.dir.path().join("audit.jsonl");
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
@@ -62,7 +62,7 @@ async fn audit_line_records_the_address_behind_a_trusted_proxy() {
         assert_eq!(response.status, 200);
 
         let is_creation = |line: &Value| line["jeton.tenant"] == "behind";
-        let entries = lines(&rig, |lines| lines.iter().any(is_creation)).await;
+        let entries = wait_for_audit_lines(&rig, |lines| lines.iter().any(is_creation)).await;
         let line = entries.into_iter().find(is_creation).expect("a line");
         assert_eq!(line["source.ip"], expected_ip);
     }
@@ -72,7 +72,7 @@ async fn audit_line_records_the_address_behind_a_trusted_proxy() {
 async fn admin_calls_and_bulk_revocations_are_audited() {
     let rig = start_with_audit_log().await;
     // The line is written before the response, so the test doesn't wait.
-    let entries = lines(&rig, |_| true).await;
+    let entries = wait_for_audit_lines(&rig, |_| true).await;
     let creation = entries.last().expect("a line");
     assert_eq!(
         (&creation["event.action"], &creation["event.outcome"]),
@@ -98,7 +98,7 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     let response = request(rig.addr, "POST", path, &traced, body.as_bytes()).await;
     assert_ne!(response.status, 200);
 
-    let entries = lines(&rig, |_| true).await;
+    let entries = wait_for_audit_lines(&rig, |_| true).await;
     let failed = entries.last().expect("a line");
     assert_eq!(
         (&failed["event.action"], &failed["event.outcome"]),
@@ -112,7 +112,7 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     let body = json!({ "stream": stream, "authorization": "QmVhcmVyIHNlY3JldA==" }).to_string();
     let path = "/admin/v1/SignalService/SetStream";
     request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
-    let entries = lines(&rig, |_| true).await;
+    let entries = wait_for_audit_lines(&rig, |_| true).await;
     let set = entries.last().expect("a line");
     assert_eq!(set["jeton.request"], json!({ "stream": stream }), "no credentials are logged");
 
@@ -127,7 +127,7 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     rig.revocations().revoke_where(with_deadline(revoke)).await.expect("revoked");
 
     let is_revoked = |line: &Value| line["event.action"] == "RevokeWhere";
-    let entries = lines(&rig, |lines| lines.iter().any(is_revoked)).await;
+    let entries = wait_for_audit_lines(&rig, |lines| lines.iter().any(is_revoked)).await;
     let revoked = entries.iter().find(|line| is_revoked(line)).expect("a line");
     assert_eq!(revoked["jeton.request"]["reason"], "a \"stolen\" laptop");
     assert!(revoked["jeton.position"].is_string(), "{revoked}");
@@ -186,7 +186,7 @@ async fn call_is_audited_even_if_the_caller_disconnects() {
         sleep(Duration::from_millis(n % 7)).await;
     }
 
-    let created = |line: &&Value| {
+    let is_creation_line = |line: &&Value| {
         line["event.action"] == "CreateTenant" && line["event.outcome"] == "success"
     };
     // Poll until each created tenant has an audit line, since some calls may still be in flight.
@@ -195,13 +195,14 @@ async fn call_is_audited_even_if_the_caller_disconnects() {
         let request = admin::ListTenantsRequest { page_size: 100, ..Default::default() };
         let listed =
             rig.tenants().list_tenants(with_deadline(request)).await.expect("tenants").into_inner();
-        let logged = lines(&rig, |_| true).await.iter().filter(created).count();
-        if logged == listed.tenants.len() && logged > 1 {
+        let audited_count =
+            wait_for_audit_lines(&rig, |_| true).await.iter().filter(is_creation_line).count();
+        if audited_count == listed.tenants.len() && audited_count > 1 {
             break;
         }
         assert!(
             Instant::now() < deadline,
-            "{} tenants exist, and {logged} have lines",
+            "{} tenants exist, and {audited_count} have lines",
             listed.tenants.len()
         );
         sleep(Duration::from_millis(20)).await;
@@ -258,12 +259,12 @@ async fn shutdown_flushes_a_burst_of_logouts_to_the_audit_log() {
 
     let dir = rig.stop().await;
     let text = std::fs::read_to_string(dir.path().join("audit.jsonl")).expect("a log");
-    let mut logged = 0;
+    let mut audited_count = 0;
     for line in text.lines().filter(|line| line.contains("RevokeFamily")) {
         let line: Value = serde_json::from_str(line).expect("JSON");
         assert!(line["source.ip"] == "127.0.0.1" && line["jeton.tenant"] == TENANT, "{line}");
         // One line may summarize several calls.
-        logged += line["jeton.count"].as_u64().unwrap_or(1);
+        audited_count += line["jeton.count"].as_u64().unwrap_or(1);
     }
-    assert_eq!(logged, LOGOUTS);
+    assert_eq!(audited_count, LOGOUTS);
 }

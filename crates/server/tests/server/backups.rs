@@ -39,15 +39,20 @@ async fn leader_makes_a_backup_restores_it_as_a_trial_and_prunes_old_ones() {
 
     let folder = dir.path().join("backups");
     std::fs::create_dir_all(&folder).unwrap();
-    let old = |year| format!("jeton-{cluster}-{year}0102T030405Z.backup");
+    let backup_name = |year| format!("jeton-{cluster}-{year}0102T030405Z.backup");
     // Backups dated in the future, as made by a clock that was ahead.
-    let ahead = [old(2998), old(2999)];
-    let others =
+    let future_dated = [backup_name(2998), backup_name(2999)];
+    let unrelated =
         ["monday.backup", "jeton-00000000000000000000000000000001-20200102T030405Z.backup"];
-    for name in [&*old(2020), &old(2021), &old(2022), &format!("{}.partial", old(2021))] {
+    for name in [
+        &*backup_name(2020),
+        &backup_name(2021),
+        &backup_name(2022),
+        &format!("{}.partial", backup_name(2021)),
+    ] {
         std::fs::write(folder.join(name), "an old one").unwrap();
     }
-    for name in ahead.iter().map(String::as_str).chain(others) {
+    for name in future_dated.iter().map(String::as_str).chain(unrelated) {
         std::fs::write(folder.join(name), "another program's").unwrap();
     }
     std::fs::write(dir.path().join("passphrase"), format!("{PASSPHRASE}\r\n")).unwrap();
@@ -61,9 +66,9 @@ async fn leader_makes_a_backup_restores_it_as_a_trial_and_prunes_old_ones() {
     wait_for_metric(&rig, "jeton_backup_time_seconds ").await;
 
     let mut remaining = file_names(&folder);
-    remaining.retain(|name| !others.contains(&&**name) && !ahead.contains(name));
+    remaining.retain(|name| !unrelated.contains(&&**name) && !future_dated.contains(name));
     assert_eq!(remaining.len(), 2, "{remaining:?}");
-    assert_eq!(remaining[0], old(2022), "the newest old backup is retained");
+    assert_eq!(remaining[0], backup_name(2022), "the newest old backup is retained");
     assert_eq!(file_names(&folder).len(), 6, "unrelated and future-dated files remain");
 
     // The new backup can be decrypted with the passphrase, and contains the tenant.
@@ -104,7 +109,7 @@ async fn backup_failure_is_reported() {
 }
 
 #[tokio::test]
-async fn hung_file_is_reported_without_blocking_the_node_or_later_backups() {
+async fn blocked_passphrase_read_is_reported_and_backups_recover() {
     let dir = tempfile::tempdir().unwrap();
     let pipe = dir.path().join("passphrase");
     let folder = dir.path().join("backups");

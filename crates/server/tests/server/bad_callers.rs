@@ -24,7 +24,7 @@ fn expect_failure(status: &Status, code: Code, reason: &str, expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_needs_a_deadline_that_has_not_passed() {
+async fn call_without_a_valid_deadline_is_refused() {
     let rig = Rig::start().await;
     let mut tokens = rig.tokens();
 

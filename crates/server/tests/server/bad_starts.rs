@@ -26,8 +26,8 @@ async fn expect_start_error(config: jeton_server::Config) -> StartError {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn port_in_use_error_names_the_setting() {
-    let taken = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let addr = taken.local_addr().expect("its address");
+    let occupying_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let addr = occupying_listener.local_addr().expect("its address");
 
     for key in ["client_listen", "peer_listen"] {
         let dir = tempfile::tempdir().expect("a directory");
@@ -44,8 +44,8 @@ async fn port_in_use_error_names_the_setting() {
         assert!(message.contains("choose another port"), "{message}");
         assert_eq!(error.exit_code(), 75);
 
-        let empty = dir.path().read_dir().expect("the directory").next().is_none();
-        assert!(empty, "the data directory must be untouched");
+        let is_dir_empty = dir.path().read_dir().expect("the directory").next().is_none();
+        assert!(is_dir_empty, "the data directory must be untouched");
     }
 }
 
@@ -62,7 +62,7 @@ async fn directory_in_use_error_names_the_path() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_cannot_be_made_is_an_error_not_a_panic() {
+async fn uncreatable_data_directory_is_a_start_error() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let error = expect_start_error(config(&file.path().join("below"))).await;
     let message = error_chain(&error);

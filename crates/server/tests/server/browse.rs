@@ -23,7 +23,7 @@ async fn log_in(rig: &Rig, subject: &str, client: &str) -> Value {
 }
 
 /// Returns the string `field` of each item in a JSON array.
-fn column(list: &Value, field: &str) -> Vec<String> {
+fn field_values(list: &Value, field: &str) -> Vec<String> {
     let items = list.as_array().expect("a list").iter();
     items.map(|item| item[field].as_str().expect("a text").to_owned()).collect()
 }
@@ -31,21 +31,21 @@ fn column(list: &Value, field: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_are_listed_newest_first_and_subjects_are_found_by_prefix() {
     let rig = Rig::start().await;
-    let others = ["ma", "mari", "maria@example.com", "Marie", "mars", "lmaria", "märi"];
+    let similar_names = ["ma", "mari", "maria@example.com", "Marie", "mars", "lmaria", "märi"];
     let mut names: Vec<_> =
-        (0..60).map(|nth| format!("user-{nth}")).chain(others.map(Into::into)).collect();
+        (0..60).map(|nth| format!("user-{nth}")).chain(similar_names.map(Into::into)).collect();
     for (name, client) in names.iter().zip(["web", "tv", "mobile"].iter().cycle()) {
         log_in(&rig, name, client).await;
     }
 
     // Read all pages of the listing.
     let mut listed = Vec::new();
-    let mut token = json!("");
-    while listed.is_empty() || token != "" {
-        let request = json!({ "kind": "LOGIN_KIND_FAMILY", "pageToken": token });
+    let mut page_token = json!("");
+    while listed.is_empty() || page_token != "" {
+        let request = json!({ "kind": "LOGIN_KIND_FAMILY", "pageToken": page_token });
         let mut page = browse(&rig, "ListLogins", request).await;
-        listed.extend(column(&page["items"], "subject"));
-        token = page["nextPageToken"].take();
+        listed.extend(field_values(&page["items"], "subject"));
+        page_token = page["nextPageToken"].take();
     }
     names.reverse();
     assert_eq!(listed, names);
@@ -80,18 +80,18 @@ async fn theft_event_names_its_subject_until_erasure() {
     let thefts = json!({ "kind": "EVENT_KIND_THEFT" });
     let alice = json!({ "subject": "alice" });
     let listed = browse(&rig, "ListEvents", thefts.clone()).await;
-    assert_eq!(column(&listed["events"], "subject"), ["alice"]);
+    assert_eq!(field_values(&listed["events"], "subject"), ["alice"]);
     let timeline = browse(&rig, "GetTimeline", alice.clone()).await;
     let kinds = ["EVENT_KIND_SIGN_IN", "EVENT_KIND_REFRESH", "EVENT_KIND_THEFT"];
-    assert_eq!(column(&timeline["events"], "kind"), kinds);
-    assert_eq!(column(&timeline["events"], "ip"), ["", "198.51.100.1", "203.0.113.7"]);
+    assert_eq!(field_values(&timeline["events"], "kind"), kinds);
+    assert_eq!(field_values(&timeline["events"], "ip"), ["", "198.51.100.1", "203.0.113.7"]);
 
     // After the erasure, the theft is still listed, but without its subject.
     assert_eq!(
         call_ok(&rig, "/v1/SubjectService/EraseSubject", alice.clone()).await["nextPageToken"],
         ""
     );
-    assert_eq!(column(&browse(&rig, "ListEvents", thefts).await["events"], "subject"), [""]);
+    assert_eq!(field_values(&browse(&rig, "ListEvents", thefts).await["events"], "subject"), [""]);
     assert_eq!(browse(&rig, "GetTimeline", alice).await["events"], json!([]));
     rig.stop().await;
 }
@@ -109,14 +109,14 @@ async fn listings_show_revocation_causes_and_no_duplicate_events() {
 
     let logins = browse(&rig, "ListLogins", json!({ "kind": "LOGIN_KIND_FAMILY" })).await;
     let states = ["LOGIN_STATE_REVOKED", "LOGIN_STATE_SUSPENDED", "LOGIN_STATE_ACTIVE"];
-    assert_eq!(column(&logins["items"], "state"), states);
+    assert_eq!(field_values(&logins["items"], "state"), states);
     assert_eq!(logins["items"][0]["cause"], "The user was logged out everywhere");
 
-    let ended = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_REVOCATION" })).await;
-    assert_eq!(column(&ended["events"], "ip"), ["10.0.0.0/8", ""]);
-    assert_eq!(column(&ended["events"], "reason"), ["", "left"]);
+    let revocations = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_REVOCATION" })).await;
+    assert_eq!(field_values(&revocations["events"], "ip"), ["10.0.0.0/8", ""]);
+    assert_eq!(field_values(&revocations["events"], "reason"), ["", "left"]);
     let suspensions = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_SUSPENSION" })).await;
-    assert_eq!(column(&suspensions["events"], "subject"), ["ben"]);
+    assert_eq!(field_values(&suspensions["events"], "subject"), ["ben"]);
     rig.stop().await;
 }
 

@@ -5,17 +5,17 @@ use jeton_harness::ports::free_address;
 use jeton_server::Config;
 use jeton_wire::pb::v1;
 
-use crate::rig::{Rig, config, rotated, with_deadline};
+use crate::rig::{Rig, config, expect_rotated, with_deadline};
 
 /// Picks three free peer addresses. Returns one list of them for each node, in which that node's
 /// own address comes first.
-pub fn peers() -> [Vec<String>; 3] {
+pub fn peer_address_lists() -> [Vec<String>; 3] {
     let peers = [(); 3].map(|()| free_address().expect("a free port").to_string());
     [0, 1, 2].map(|first| (0..3).map(|offset| peers[(first + offset) % 3].clone()).collect())
 }
 
 /// Configures a member of a three-node cluster that listens on `peers[0]`.
-pub fn member(mut config: Config, peers: &[String]) -> Config {
+pub fn member_config(mut config: Config, peers: &[String]) -> Config {
     config.peer_listen = peers[0].parse().expect("an address");
     config.bootstrap_expect = 3;
     config.join = peers.to_vec();
@@ -28,9 +28,9 @@ async fn start_cluster() -> Vec<Rig> {
 
 /// Starts a three-node cluster, applying `change` to each node's configuration.
 pub async fn start_cluster_with(change: fn(Config) -> Config) -> Vec<Rig> {
-    let starting = peers().map(|peers| {
+    let starting = peer_address_lists().map(|peers| {
         let dir = tempfile::tempdir().expect("a directory");
-        let config = change(member(config(dir.path()), &peers));
+        let config = change(member_config(config(dir.path()), &peers));
         Rig::start_with(dir, config)
     });
     join_all(starting).await
@@ -54,7 +54,7 @@ async fn token_can_be_created_rotated_and_validated_on_different_nodes() {
     let first = follower_b.family(1).await;
     let response =
         follower_a.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
-    let second = first.next(&rotated(response.into_inner()));
+    let second = first.next(&expect_rotated(response.into_inner()));
 
     // Every node accepts the successor, and replays the rotation with the same result.
     for rig in &rigs {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use jeton_server::Config;
 use jeton_server::config::{ConfigError, KEYS, Layers, LogFormat};
 
-fn file(text: &str) -> Layers {
+fn layers_with_file(text: &str) -> Layers {
     Layers { file: Some((PathBuf::from("/etc/jeton.toml"), text.to_owned())), ..Layers::default() }
 }
 
@@ -13,7 +13,7 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-fn error(layers: &Layers) -> String {
+fn load_error(layers: &Layers) -> String {
     layers.load().expect_err("the configuration is invalid").to_string()
 }
 
@@ -25,7 +25,7 @@ fn the_default_file_documents_every_key_and_loads_as_the_defaults() {
         assert!(forms.iter().any(|line| text.contains(line)), "{}", key.name);
         assert!(key.doc.iter().any(|line| line.contains("Default")), "{}", key.name);
     }
-    assert_eq!(file(&text).load().expect("it loads"), Config::default());
+    assert_eq!(layers_with_file(&text).load().expect("it loads"), Config::default());
 }
 
 #[test]
@@ -36,26 +36,26 @@ fn timers_follow_the_timing_preset_unless_overridden() {
         assert!(text.contains(line), "{text}");
     }
     let regions = text.replace("timing = \"local\"", "timing = \"regions\"");
-    assert_eq!(file(&regions).load().expect("valid settings").heartbeat_ms, None);
+    assert_eq!(layers_with_file(&regions).load().expect("valid settings").heartbeat_ms, None);
 
     // The error names the conflicting setting and the origin of the other value.
-    let message = error(&file("timing = \"regions\"\nelection_max_ms = 400"));
+    let message = load_error(&layers_with_file("timing = \"regions\"\nelection_max_ms = 400"));
     assert!(
         message.contains("election_max_ms is 400: it must be above election_min_ms"),
         "{message}"
     );
     assert!(message.contains("1350 (from timing = \"regions\")"), "{message}");
 
-    let message = error(&file("heartbeat_ms = 100"));
+    let message = load_error(&layers_with_file("heartbeat_ms = 100"));
     assert!(message.contains("election_min_ms is 250 (from timing = \"local\")"), "{message}");
 
-    let message = error(&file("timing = \"moon\""));
+    let message = load_error(&layers_with_file("timing = \"moon\""));
     assert!(message.contains("must be \"local\" or \"regions\""), "{message}");
 }
 
 #[test]
 fn environment_overrides_the_file_and_flags_override_both() {
-    let mut layers = file("drain_ms = 1\nheartbeat_ms = 20\nlog_format = \"json\"");
+    let mut layers = layers_with_file("drain_ms = 1\nheartbeat_ms = 20\nlog_format = \"json\"");
     layers.environment = pairs(&[
         ("JETON_DRAIN_MS", "2"),
         ("JETON_HEARTBEAT_MS", "30"),
@@ -74,21 +74,21 @@ fn environment_overrides_the_file_and_flags_override_both() {
 
 #[test]
 fn unknown_key_error_names_its_origin_and_suggests_a_key() {
-    let message = error(&file("heartbeet_ms = 20"));
+    let message = load_error(&layers_with_file("heartbeet_ms = 20"));
     assert!(
         message.contains("unknown key `heartbeet_ms` in the file /etc/jeton.toml"),
         "{message}"
     );
     assert!(message.contains("did you mean `heartbeat_ms`?"), "{message}");
 
-    let message = error(&file("wombats = 20"));
+    let message = load_error(&layers_with_file("wombats = 20"));
     assert!(message.contains("`jeton config default` prints all keys"), "{message}");
 
-    let message = error(&file("[tls]\ncert = \"x\""));
+    let message = load_error(&layers_with_file("[tls]\ncert = \"x\""));
     assert!(message.contains("unknown key `tls`"), "{message}");
 
     let flags = pairs(&[("data-dri", "/tmp")]);
-    let message = error(&Layers { flags, ..Layers::default() });
+    let message = load_error(&Layers { flags, ..Layers::default() });
     assert!(
         message.contains("in the flag --data-dri") && message.contains("`data_dir`"),
         "{message}"
@@ -113,7 +113,7 @@ fn type_errors_state_the_expected_type() {
         ("gateway_clients = [{ id = \"a\" }]", "an array of tables { id, tenant,"),
         ("data_dir = []", "a path as a string"),
     ] {
-        let message = error(&file(text));
+        let message = load_error(&layers_with_file(text));
         assert!(
             message.contains(expected) && message.contains("/etc/jeton.toml"),
             "{text}: {message}"
@@ -121,17 +121,20 @@ fn type_errors_state_the_expected_type() {
     }
 
     let environment = pairs(&[("JETON_DRAIN_MS", "1s")]);
-    let message = error(&Layers { environment, ..Layers::default() });
+    let message = load_error(&Layers { environment, ..Layers::default() });
     assert!(message.contains("the environment variable JETON_DRAIN_MS"), "{message}");
 }
 
 #[test]
 fn an_error_in_the_toml_names_its_line() {
-    let error = file("drain_ms = = 3").load().expect_err("invalid TOML");
+    let error = layers_with_file("drain_ms = = 3").load().expect_err("invalid TOML");
     assert!(matches!(error, ConfigError::Syntax { .. }));
     let cause = std::error::Error::source(&error).expect("a cause").to_string();
     assert!(cause.contains("line 1"), "{cause}");
-    assert!(matches!(file("drain_ms = 1\ndrain_ms = 2").load(), Err(ConfigError::Syntax { .. })));
+    assert!(matches!(
+        layers_with_file("drain_ms = 1\ndrain_ms = 2").load(),
+        Err(ConfigError::Syntax { .. })
+    ));
 }
 
 #[test]
@@ -187,11 +190,11 @@ fn values_out_of_bounds_are_all_reported_at_once() {
     ];
 
     for (text, expected) in table {
-        let message = error(&file(text));
+        let message = load_error(&layers_with_file(text));
         assert!(message.contains(expected), "{text}: {message}");
     }
 
-    let message = error(&file("heartbeat_ms = 1\ndrain_ms = 700000"));
+    let message = load_error(&layers_with_file("heartbeat_ms = 1\ndrain_ms = 700000"));
     assert!(message.contains("heartbeat_ms") && message.contains("drain_ms"), "{message}");
 }
 
@@ -203,7 +206,7 @@ fn valid_three_node_configuration_is_accepted() {
                 client_advertise = \"n1:7401\"\n\
                 peer_listen = \"[::]:7402\"\n\
                 peer_advertise = \"n1:7402\"\n";
-    let config = file(text).load().expect("valid settings");
+    let config = layers_with_file(text).load().expect("valid settings");
     assert_eq!(config.bootstrap_expect, 3);
 }
 
@@ -211,7 +214,7 @@ fn valid_three_node_configuration_is_accepted() {
 fn join_accepts_one_dns_name_for_all_nodes() {
     for name in ["jeton:7402", "dns+srv://_peer._tcp.jeton"] {
         let text = format!("bootstrap_expect = 3\njoin = [\"{name}\"]\n");
-        assert_eq!(file(&text).load().expect("valid settings").join, [name]);
+        assert_eq!(layers_with_file(&text).load().expect("valid settings").join, [name]);
     }
 }
 
@@ -224,9 +227,9 @@ fn join_list_must_include_this_node_only_on_first_start() {
         "data_dir = {:?}\nbootstrap_expect = 2\njoin = [\"a:1\", \"b:1\"]\n",
         dir.path().display().to_string()
     );
-    assert!(error(&file(&text)).contains("does not name this node"));
+    assert!(load_error(&layers_with_file(&text)).contains("does not name this node"));
 
     // `STAMP` marks the data directory of an existing member.
     std::fs::create_dir(dir.path().join("STAMP")).unwrap();
-    file(&text).load().expect("an existing member need not be in `join`");
+    layers_with_file(&text).load().expect("an existing member need not be in `join`");
 }

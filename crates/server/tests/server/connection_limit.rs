@@ -40,34 +40,35 @@ async fn node_at_its_connection_limit_stays_ready_and_reports_the_problem() {
     let idle = idle_client(&rig).await;
 
     // Open many connections beyond the limit. A health check on a newer connection is still served.
-    let more = join_all((0..100).map(|_| TcpStream::connect(rig.addr))).await;
+    let excess_connections = join_all((0..100).map(|_| TcpStream::connect(rig.addr))).await;
     for path in ["/livez", "/readyz"] {
         let response = timeout(TEST_TIMEOUT / 10, get(rig.addr, path)).await.expect("at once");
         assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
     }
 
     let page = get(rig.addr, "/metrics").await.body;
-    let full = "jeton_problems{problem=\"connections_exhausted\",severity=\"warning\"} 1";
-    for line in ["jeton_ready 1", full] {
+    let problem_line = "jeton_problems{problem=\"connections_exhausted\",severity=\"warning\"} 1";
+    for line in ["jeton_ready 1", problem_line] {
         assert!(page.lines().any(|l| l == line), "{line} is not in\n{page}");
     }
 
     // A gRPC connection beyond the limit can request health and status, but nothing else.
-    let late = rig.connect().await;
-    let health =
-        HealthClient::new(late.clone()).check(with_deadline(HealthCheckRequest::default())).await;
+    let excess_channel = rig.connect().await;
+    let health = HealthClient::new(excess_channel.clone())
+        .check(with_deadline(HealthCheckRequest::default()))
+        .await;
     health.expect("health checks are served beyond the limit");
-    let mut cluster = ClusterServiceClient::new(late.clone());
+    let mut cluster = ClusterServiceClient::new(excess_channel.clone());
     let status = cluster.get_status(with_deadline(admin::GetStatusRequest {})).await;
     assert!(status.expect("the status is served beyond the limit").into_inner().ready);
 
     let request = with_grpc_timeout(admin::ListTenantsRequest::default(), "300m");
-    let refused = TenantServiceClient::new(late).list_tenants(request).await;
+    let refused = TenantServiceClient::new(excess_channel).list_tenants(request).await;
     let refused = Failure::from(&refused.expect_err("other calls are refused"));
     assert_eq!((refused.code, &*refused.reason), (Code::ResourceExhausted, "OVERLOADED"));
     assert!(refused.not_executed && refused.message.contains("connections_max"), "{refused}");
 
-    drop((idle, more));
+    drop((idle, excess_connections));
     rig.stop().await;
 }
 

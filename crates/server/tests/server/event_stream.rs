@@ -14,7 +14,7 @@ const PATH: &str = "/v1/WatchService/Watch";
 /// A minimal client for server-sent events.
 struct EventSource {
     stream: BufReader<TcpStream>,
-    text: String,
+    buffer: String,
 }
 
 /// An event that the node has sent.
@@ -26,11 +26,13 @@ struct Event {
 }
 
 impl EventSource {
-    async fn open(rig: &Rig, query: &str, last: Option<&str>) -> Self {
+    async fn open(rig: &Rig, query: &str, last_event_id: Option<&str>) -> Self {
         let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
-        let last = last.map(|id| format!("Last-Event-ID: {id}\r\n")).unwrap_or_default();
+        let last_event_header =
+            last_event_id.map(|id| format!("Last-Event-ID: {id}\r\n")).unwrap_or_default();
         let head = format!(
-            "GET {PATH}?{query} HTTP/1.1\r\nHost: node\r\nAccept: text/event-stream\r\n{last}\r\n"
+            "GET {PATH}?{query} HTTP/1.1\r\nHost: node\r\nAccept: text/event-stream\r\n\
+             {last_event_header}\r\n"
         );
         stream.write_all(head.as_bytes()).await.expect("sent");
 
@@ -53,16 +55,16 @@ impl EventSource {
         {
             assert!(lines.contains(&format!("{header}\r\n")), "{lines:?}");
         }
-        Self { stream, text: String::new() }
+        Self { stream, buffer: String::new() }
     }
 
     /// Reads up to the next empty line, which ends an event or a comment. Returns `None` at the end
     /// of the stream.
-    async fn block(&mut self) -> Option<String> {
+    async fn read_block(&mut self) -> Option<String> {
         loop {
-            if let Some(offset) = self.text.find("\n\n") {
-                let rest = self.text.split_off(offset + 2);
-                return Some(std::mem::replace(&mut self.text, rest));
+            if let Some(offset) = self.buffer.find("\n\n") {
+                let rest = self.buffer.split_off(offset + 2);
+                return Some(std::mem::replace(&mut self.buffer, rest));
             }
 
             // Chunked encoding: a length line, the data, and a CRLF.
@@ -74,14 +76,14 @@ impl EventSource {
             if length == 0 {
                 return None;
             }
-            self.text += std::str::from_utf8(&chunk[..length]).expect("text");
+            self.buffer += std::str::from_utf8(&chunk[..length]).expect("text");
         }
     }
 
     /// Reads the next event, skipping comments. Returns `None` at the end of the stream.
     async fn try_next(&mut self) -> Option<Event> {
         loop {
-            let block = timeout(TEST_TIMEOUT, self.block()).await.expect("in time")?;
+            let block = timeout(TEST_TIMEOUT, self.read_block()).await.expect("in time")?;
             let mut event = Event::default();
             for line in block.lines() {
                 match line.split_once(": ").or(line.split_once(':')) {
@@ -114,13 +116,14 @@ impl EventSource {
 }
 
 async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
-    let cut = v1::RevokeWhereRequest {
+    let revocation = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: name(number),
         subject: subject.to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    let response = rig.revocations().revoke_where(with_deadline(cut)).await.expect("a response");
+    let response =
+        rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
     response.into_inner().position
 }
 
@@ -298,19 +301,19 @@ async fn temporary_failure_is_sent_as_an_end_event() {
     rigs[0].create_tenant().await;
 
     // Stop two of the three nodes, so that the cluster loses its quorum.
-    let last = rigs.pop().expect("three nodes");
+    let survivor = rigs.pop().expect("three nodes");
     for rig in rigs {
         rig.stop().await;
     }
 
-    let mut source = EventSource::open(&last, "tenant=acme&snapshot=true", None).await;
+    let mut source = EventSource::open(&survivor, "tenant=acme&snapshot=true", None).await;
     let end = source.next().await;
     assert_eq!(end.event, "end", "{end:?}");
     assert_eq!(source.try_next().await, None);
 
-    let plain = get(last.addr, &format!("{PATH}?tenant=acme&snapshot=true")).await;
+    let plain = get(survivor.addr, &format!("{PATH}?tenant=acme&snapshot=true")).await;
     assert!([503, 504].contains(&plain.status), "other clients get a status: {plain:?}");
-    last.stop().await;
+    survivor.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

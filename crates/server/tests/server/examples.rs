@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::reference::operations::{self as reference, REGENERATE_COMMAND, FOLDER, Operation};
+use crate::reference::operations::{self as reference, FOLDER, Operation, REGENERATE_COMMAND};
 use crate::rig::Rig;
 use crate::web::call;
 
@@ -39,8 +39,8 @@ fn response_file(name: &str) -> PathBuf {
 
 #[test]
 fn every_operation_is_described() {
-    let faults = reference::validation_errors();
-    assert!(faults.is_empty(), "\n{}\n", faults.join("\n"));
+    let errors = reference::validation_errors();
+    assert!(errors.is_empty(), "\n{}\n", errors.join("\n"));
 }
 
 #[test]
@@ -49,12 +49,18 @@ fn generated_pages_are_up_to_date() {
     let folder = root().join("docs/reference/operations");
     for (name, page) in &pages {
         let written = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
-        assert!(written == *page, "docs/reference/operations/{name} is out of date: {REGENERATE_COMMAND}");
+        assert!(
+            written == *page,
+            "docs/reference/operations/{name} is out of date: {REGENERATE_COMMAND}"
+        );
     }
 
     for entry in std::fs::read_dir(&folder).expect("a folder") {
         let name = entry.expect("an entry").file_name().to_string_lossy().into_owned();
-        assert!(pages.contains_key(&name), "{name} documents a removed operation: {REGENERATE_COMMAND}");
+        assert!(
+            pages.contains_key(&name),
+            "{name} documents a removed operation: {REGENERATE_COMMAND}"
+        );
     }
 }
 
@@ -91,22 +97,22 @@ fn referenced_transcripts_guides_and_operations_exist() {
         let guide = std::fs::read_to_string(root().join("docs/reference").join(page));
         let guide = guide.unwrap_or_else(|error| panic!("{name}: {page}: {error}"));
         if let Some((_, anchor)) = entry.guide.split_once('#') {
-            let found = guide.lines().filter(|line| line.starts_with('#')).any(|line| {
+            let has_section = guide.lines().filter(|line| line.starts_with('#')).any(|line| {
                 let heading = line.trim_start_matches('#').trim().to_ascii_lowercase();
                 let slug = heading.chars().filter(|c| c.is_alphanumeric() || " -".contains(*c));
                 slug.collect::<String>().replace(' ', "-") == anchor
             });
-            assert!(found, "{name}: {page} has no section {anchor}");
+            assert!(has_section, "{name}: {page} has no section {anchor}");
         }
 
-        for before in &entry.after {
-            assert!(known.contains(before), "{name}: there is no operation {before}");
+        for prerequisite in &entry.after {
+            assert!(known.contains(prerequisite), "{name}: there is no operation {prerequisite}");
         }
     }
 }
 
 /// Returns the public functions of the Rust client, as `Type::name`.
-fn functions() -> BTreeSet<String> {
+fn client_function_names() -> BTreeSet<String> {
     let mut functions = BTreeSet::new();
     let mut folders = vec![root().join("crates/client/src")];
     while let Some(folder) = folders.pop() {
@@ -136,7 +142,7 @@ fn functions() -> BTreeSet<String> {
 
 #[test]
 fn referenced_client_functions_exist() {
-    let functions = functions();
+    let functions = client_function_names();
     let mut count = 0;
     for operation in reference::operations() {
         let rust = operation.entry.map(|entry| entry.rust).unwrap_or_default();
@@ -153,17 +159,17 @@ fn referenced_client_functions_exist() {
 struct ExampleRunner {
     rig: Rig,
     operations: BTreeMap<String, Operation>,
-    tenants: u32,
+    tenant_count: u32,
     /// The cluster's time when the current example began, in Unix milliseconds.
-    now: u64,
+    now_ms: u64,
 }
 
 impl ExampleRunner {
     /// Runs an operation's example after its prerequisites, and returns the normalized response.
     async fn run(&mut self, name: &str) -> Value {
-        self.tenants += 1;
-        self.now = self.rig.status().await.clock_unix_ms;
-        let tenant = format!("\"acme-{}\"", self.tenants);
+        self.tenant_count += 1;
+        self.now_ms = self.rig.status().await.clock_unix_ms;
+        let tenant = format!("\"acme-{}\"", self.tenant_count);
         if name != CREATE_TENANT {
             let create = self.build_request(CREATE_TENANT, &tenant, &BTreeMap::new());
             let created = call(self.rig.addr, "/admin/v1/TenantService/CreateTenant", &create);
@@ -194,8 +200,8 @@ impl ExampleRunner {
     /// Appends an operation's prerequisites to the list, followed by the operation itself.
     fn execution_order(&self, name: &str, execution_order: &mut Vec<String>) {
         let entry = self.operations[name].entry.as_ref().expect("an entry");
-        for before in &entry.after {
-            self.execution_order(before, execution_order);
+        for prerequisite in &entry.after {
+            self.execution_order(prerequisite, execution_order);
         }
         if !execution_order.iter().any(|known| known == name) {
             execution_order.push(name.to_owned());
@@ -213,14 +219,14 @@ impl ExampleRunner {
         let mut text = entry.request.replace("\"acme\"", tenant);
         // Give each tenant its own issuer, because issuers must be unique.
         text = text.replace("acme.example", &format!("{}.example", tenant.trim_matches('"')));
-        text = text.replace("<a minute from now>", &(self.now + 60_000).to_string());
+        text = text.replace("<a minute from now>", &(self.now_ms + 60_000).to_string());
 
         while let Some((before, rest)) = text.split_once('<') {
             let (inside, after) = rest.split_once('>').expect("a bracket that closes");
             let (member, operation) = inside.split_once(" of ").expect("<member of operation>");
-            let known = responses.get(operation).and_then(|response| find(response, member));
-            let known = known.unwrap_or_else(|| panic!("{name}: {operation} answered no {member}"));
-            text = format!("{before}{known}{after}");
+            let value = responses.get(operation).and_then(|response| find_member(response, member));
+            let value = value.unwrap_or_else(|| panic!("{name}: {operation} answered no {member}"));
+            text = format!("{before}{value}{after}");
         }
 
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{name}: {error}: {text}"))
@@ -228,14 +234,14 @@ impl ExampleRunner {
 }
 
 /// Searches a JSON value recursively for the first member with this name.
-fn find(value: &Value, member: &str) -> Option<String> {
+fn find_member(value: &Value, member: &str) -> Option<String> {
     match value {
         Value::Object(members) => match members.get(member) {
             Some(Value::String(found)) => Some(found.clone()),
             Some(found) => Some(found.to_string()),
-            None => members.values().find_map(|inner| find(inner, member)),
+            None => members.values().find_map(|inner| find_member(inner, member)),
         },
-        Value::Array(items) => items.iter().find_map(|inner| find(inner, member)),
+        Value::Array(items) => items.iter().find_map(|inner| find_member(inner, member)),
         _ => None,
     }
 }
@@ -260,9 +266,10 @@ fn normalize(value: &mut Value, volatile: &[String]) {
 
                 // Treat all fields of a node's report as varying between runs.
                 if name == "report" {
-                    let known = inner.as_object().into_iter().flat_map(|report| report.keys());
-                    let known: Vec<_> = known.cloned().collect();
-                    normalize(inner, &known);
+                    let report_fields =
+                        inner.as_object().into_iter().flat_map(|report| report.keys());
+                    let report_fields: Vec<_> = report_fields.cloned().collect();
+                    normalize(inner, &report_fields);
                     continue;
                 }
 
@@ -292,27 +299,28 @@ async fn every_example_gets_its_documented_response() {
         .into_iter()
         .map(|operation| (operation.name.clone(), operation))
         .collect();
-    let mut runner = ExampleRunner { rig: Rig::start().await, operations, tenants: 0, now: 0 };
-    let write = std::env::var("JETON_EXAMPLES").is_ok_and(|mode| mode == "write");
+    let mut runner =
+        ExampleRunner { rig: Rig::start().await, operations, tenant_count: 0, now_ms: 0 };
+    let should_write = std::env::var("JETON_EXAMPLES").is_ok_and(|mode| mode == "write");
     let unary = runner.operations.iter().filter(|(_, operation)| operation.path.is_some());
     let names: Vec<String> = unary.map(|(name, _)| name.clone()).collect();
 
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for name in names {
         let response = serde_json::to_string_pretty(&runner.run(&name).await).expect("JSON") + "\n";
         let file = response_file(&name);
-        if write {
+        if should_write {
             std::fs::write(&file, response).expect("a file that can be written");
         } else if std::fs::read_to_string(&file).unwrap_or_default() != response {
-            faults.push(format!("{name} answered\n{response}"));
+            errors.push(format!("{name} answered\n{response}"));
         }
     }
     runner.rig.stop().await;
 
     assert!(
-        faults.is_empty(),
+        errors.is_empty(),
         "{}\nThese are not the answers that {FOLDER}/answers holds. If they are right:\n  \
          JETON_EXAMPLES=write cargo test --test server examples\n  {REGENERATE_COMMAND}",
-        faults.join("\n")
+        errors.join("\n")
     );
 }

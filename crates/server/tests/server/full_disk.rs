@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Status};
 
-use crate::clusters::{member, peers};
+use crate::clusters::{member_config, peer_address_lists};
 use crate::oauth::{API_AUTH, INTROSPECT, post, with_clients};
 use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, id, name, with_deadline};
 use crate::signed::{Signer, write_jwks};
@@ -35,7 +35,7 @@ fn with_key<T>(key: &ApiKey, message: T) -> Request<T> {
     request
 }
 
-fn identity(name: &str, key: &ApiKey, role: admin::Role) -> admin::SetIdentityRequest {
+fn set_identity_request(name: &str, key: &ApiKey, role: admin::Role) -> admin::SetIdentityRequest {
     let sha256 = key.hash().0.to_vec().into();
     let identity = admin::Identity {
         name: name.to_owned(),
@@ -58,12 +58,12 @@ fn large_record(number: u8) -> v1::PutRecordRequest {
     }
 }
 
-fn access(rig: &Rig) -> AccessServiceClient<tonic::transport::Channel> {
+fn access_client(rig: &Rig) -> AccessServiceClient<tonic::transport::Channel> {
     AccessServiceClient::new(rig.channel.clone())
 }
 
 async fn who_am_i(rig: &Rig, key: &ApiKey) -> Result<String, Status> {
-    let response = access(rig).who_am_i(with_key(key, admin::WhoAmIRequest {})).await?;
+    let response = access_client(rig).who_am_i(with_key(key, admin::WhoAmIRequest {})).await?;
     Ok(response.into_inner().name)
 }
 
@@ -72,11 +72,11 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     let signer = Signer::new("1", Algorithm::ES256);
     let (keys, _keys_dir) = write_jwks(&[&signer], None);
     let disks = [(); 3].map(|()| MemDisk::new());
-    let peers = peers();
+    let peers = peer_address_lists();
     let start = async |access_control: bool, key: Option<&ApiKey>| {
         let starting = disks.iter().zip(&peers).map(|(disk, peers)| {
             let dir = tempfile::tempdir().expect("a directory");
-            let mut config = with_clients(member(config("/data".as_ref()), peers));
+            let mut config = with_clients(member_config(config("/data".as_ref()), peers));
             config.access_token_keys.clone_from(&keys);
             config.access_control = access_control;
             Rig::start_on(Arc::new(disk.clone()), dir, config, key.cloned())
@@ -85,22 +85,26 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     };
 
     // Create the operator's identity without access control, then restart with access control.
-    let operator = key(1);
-    let server = key(2);
+    let operator_key = key(1);
+    let server_key = key(2);
     let rigs = start(false, None).await;
     rigs[0].create_tenant().await;
-    let set = identity("operator", &operator, admin::Role::Operator);
-    access(&rigs[0]).set_identity(with_deadline(set)).await.expect("an identity");
+    let set = set_identity_request("operator", &operator_key, admin::Role::Operator);
+    access_client(&rigs[0]).set_identity(with_deadline(set)).await.expect("an identity");
     join_all(rigs.into_iter().map(Rig::stop)).await;
-    let rigs = start(true, Some(&operator)).await;
+    let rigs = start(true, Some(&operator_key)).await;
 
     // Fill the disk of a follower, and write until it can't append to its log.
     let status = rigs[0].status().await;
-    let (full, other) = if status.leader_id == status.node_id { (1, 0) } else { (0, 1) };
-    let set = identity("writer", &key(3), admin::Role::AuthServer);
-    access(&rigs[other]).set_identity(with_key(&operator, set)).await.expect("an identity");
-    disks[full].limit(Some(0));
-    let mut records = RecordServiceClient::new(rigs[other].channel.clone());
+    let (full_index, healthy_index) =
+        if status.leader_id == status.node_id { (1, 0) } else { (0, 1) };
+    let set = set_identity_request("writer", &key(3), admin::Role::AuthServer);
+    access_client(&rigs[healthy_index])
+        .set_identity(with_key(&operator_key, set))
+        .await
+        .expect("an identity");
+    disks[full_index].limit(Some(0));
+    let mut records = RecordServiceClient::new(rigs[healthy_index].channel.clone());
     for number in 0..ENTRIES_TO_FILL_LOG {
         let put = records
             .put_record(with_key(&key(3), large_record(number)))
@@ -112,30 +116,35 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
 
     // Create another identity. The member with the full disk can't apply it, and must ask the
     // leader.
-    let set = identity("server", &server, admin::Role::AuthServer);
-    let set =
-        access(&rigs[other]).set_identity(with_key(&operator, set)).await.expect("an identity");
+    let set = set_identity_request("server", &server_key, admin::Role::AuthServer);
+    let set = access_client(&rigs[healthy_index])
+        .set_identity(with_key(&operator_key, set))
+        .await
+        .expect("an identity");
     let version = set.into_inner().identity.expect("the stored identity").version;
-    let before = rigs[other].status().await.applied_index;
+    let healthy_applied_index = rigs[healthy_index].status().await.applied_index;
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while let Err(error) = who_am_i(&rigs[full], &server).await {
+    while let Err(error) = who_am_i(&rigs[full_index], &server_key).await {
         assert!(Instant::now() < deadline, "{error}");
         sleep(std::time::Duration::from_millis(50)).await;
     }
 
     // Reads on that member return the latest data.
     let tenant = admin::GetTenantRequest { tenant: TENANT.to_owned() };
-    let mut tenants = TenantServiceClient::new(rigs[full].channel.clone());
-    tenants.get_tenant(with_key(&server, tenant.clone())).await.expect("the tenant's settings");
+    let mut tenants = TenantServiceClient::new(rigs[full_index].channel.clone());
+    tenants.get_tenant(with_key(&server_key, tenant.clone())).await.expect("the tenant's settings");
     let read = v1::GetRecordRequest {
         tenant: TENANT.to_owned(),
         kind: "note".to_owned(),
         key: id(0),
         ..Default::default()
     };
-    let mut records = RecordServiceClient::new(rigs[full].channel.clone());
-    let record =
-        records.get_record(with_key(&server, read.clone())).await.expect("a response").into_inner();
+    let mut records = RecordServiceClient::new(rigs[full_index].channel.clone());
+    let record = records
+        .get_record(with_key(&server_key, read.clone()))
+        .await
+        .expect("a response")
+        .into_inner();
     let Some(v1::get_record_response::Outcome::Record(record)) = record.outcome else {
         panic!("the record is missing: {record:?}")
     };
@@ -143,22 +152,32 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
 
     // Token expiry is evaluated against the cluster clock.
     let token = format!("token={}", signer.sign(json!({})));
-    assert_eq!(post(&rigs[full], INTROSPECT, API_AUTH, &token).await.json()["active"], true);
+    assert_eq!(post(&rigs[full_index], INTROSPECT, API_AUTH, &token).await.json()["active"], true);
     let expired = format!("token={}", signer.sign(json!({ "iat": 1_000_000, "exp": 1_000_600 })));
-    assert_eq!(post(&rigs[full], INTROSPECT, API_AUTH, &expired).await.json()["active"], false);
+    assert_eq!(
+        post(&rigs[full_index], INTROSPECT, API_AUTH, &expired).await.json()["active"],
+        false
+    );
 
     // The member with the full disk rejects a removed identity immediately.
     let removal = admin::RemoveIdentityRequest { name: "server".to_owned(), version };
-    access(&rigs[other]).remove_identity(with_key(&operator, removal)).await.expect("removed");
-    let refused = records.get_record(with_key(&server, read)).await.expect_err("a removed key");
+    access_client(&rigs[healthy_index])
+        .remove_identity(with_key(&operator_key, removal))
+        .await
+        .expect("removed");
+    let refused = records.get_record(with_key(&server_key, read)).await.expect_err("a removed key");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
-    let refused = tenants.get_tenant(with_key(&server, tenant)).await.expect_err("a removed key");
+    let refused =
+        tenants.get_tenant(with_key(&server_key, tenant)).await.expect_err("a removed key");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
-    assert_eq!(who_am_i(&rigs[full], &operator).await.expect("a valid key"), "operator");
+    assert_eq!(who_am_i(&rigs[full_index], &operator_key).await.expect("a valid key"), "operator");
 
-    let applied = rigs[full].status().await.applied_index;
-    assert!(applied < before, "the member never lagged: {applied}, {before}");
+    let applied = rigs[full_index].status().await.applied_index;
+    assert!(
+        applied < healthy_applied_index,
+        "the member never lagged: {applied}, {healthy_applied_index}"
+    );
 
-    disks[full].limit(None);
+    disks[full_index].limit(None);
     join_all(rigs.into_iter().map(Rig::stop)).await;
 }

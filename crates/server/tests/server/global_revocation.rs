@@ -65,11 +65,16 @@ fn unique_id() -> String {
 async fn bearer_key_needs_the_role_even_without_access_control() {
     let rig = start(|_| {}).await;
     let role = admin::Grant { role: admin::Role::AuthServer.into(), tenant: "acme".to_owned() };
-    let web = create_api_identity(&rig, "web", 1, vec![role]).await;
-    let mail = create_api_identity(&rig, "mail", 2, Vec::new()).await;
+    let key_with_role = create_api_identity(&rig, "web", 1, vec![role]).await;
+    let key_without_role = create_api_identity(&rig, "mail", 2, Vec::new()).await;
 
     let user = json!({ "format": "opaque", "id": "7" });
-    let keys = [("made-up", 401), ("jkey_made-up", 401), (mail.reveal(), 403), (web.reveal(), 204)];
+    let keys = [
+        ("made-up", 401),
+        ("jkey_made-up", 401),
+        (key_without_role.reveal(), 403),
+        (key_with_role.reveal(), 204),
+    ];
     for (key, status) in keys {
         assert_eq!(log_out(&rig, &format!("Bearer {key}"), user.clone()).await, status);
     }

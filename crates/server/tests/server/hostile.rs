@@ -31,7 +31,7 @@ const VALID_REQUESTS: [&str; 4] = [
 struct Lcg(u64);
 
 impl Lcg {
-    fn below(&mut self, bound: usize) -> usize {
+    fn next_below(&mut self, bound: usize) -> usize {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         usize::try_from(self.0 >> 33).expect("31 bits") % bound
@@ -41,14 +41,14 @@ impl Lcg {
 /// Corrupts a request by changing, removing or duplicating random bytes.
 fn corrupt(request: &str, rng: &mut Lcg) -> Vec<u8> {
     let mut bytes = request.as_bytes().to_vec();
-    for _ in 0..=rng.below(4) {
-        let offset = rng.below(bytes.len());
-        match rng.below(4) {
-            0 => bytes[offset] = u8::try_from(rng.below(256)).expect("a byte"),
+    for _ in 0..=rng.next_below(4) {
+        let offset = rng.next_below(bytes.len());
+        match rng.next_below(4) {
+            0 => bytes[offset] = u8::try_from(rng.next_below(256)).expect("a byte"),
             1 => bytes.truncate(offset.max(1)),
             2 => drop(bytes.remove(offset)),
             _ => {
-                let end = offset + rng.below(bytes.len() - offset);
+                let end = offset + rng.next_below(bytes.len() - offset);
                 let duplicate = bytes[offset..end].to_vec();
                 bytes.splice(offset..offset, duplicate);
             }
@@ -64,7 +64,7 @@ fn corrupt(request: &str, rng: &mut Lcg) -> Vec<u8> {
 async fn node_survives_corrupted_requests() {
     let rig = Rig::start().await;
     let mut rng = Lcg(7);
-    let mut answered = 0;
+    let mut responses = 0;
 
     for number in 0..REQUEST_COUNT {
         let bytes = corrupt(VALID_REQUESTS[number as usize % VALID_REQUESTS.len()], &mut rng);
@@ -84,14 +84,14 @@ async fn node_survives_corrupted_requests() {
         let response = timeout(TEST_TIMEOUT, exchange).await.expect("the connection ends");
         let request_text = || String::from_utf8_lossy(&bytes).into_owned();
         if let Some(status) = response.strip_prefix(b"HTTP/1.1 ") {
-            answered += 1;
+            responses += 1;
             assert!(!status.starts_with(b"500"), "{:?}", (request_text(), response));
         }
     }
 
     assert!(
-        answered > REQUEST_COUNT / 2,
-        "only {answered} requests got a response: the corruption is too severe"
+        responses > REQUEST_COUNT / 2,
+        "only {responses} requests got a response: the corruption is too severe"
     );
 
     // The node still serves valid requests.

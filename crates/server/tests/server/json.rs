@@ -13,7 +13,7 @@ const GET_FAMILY: &str = "/v1/TokenService/GetFamily";
 const REVOKE_WHERE: &str = "/v1/RevocationService/RevokeWhere";
 const FAMILY_ID: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
 
-fn get_family() -> Value {
+fn get_family_request() -> Value {
     json!({ "tenant": TENANT, "familyId": FAMILY_ID })
 }
 
@@ -29,7 +29,7 @@ fn assert_problem(response: &HttpResponse, status: u16, reason: &str, expected: 
 async fn json_and_grpc_return_the_same_family() {
     let rig = Rig::start().await;
     rig.family(1).await;
-    let response = call(rig.addr, GET_FAMILY, &get_family()).await;
+    let response = call(rig.addr, GET_FAMILY, &get_family_request()).await;
     assert_eq!(response.status, 200, "{response:?}");
     assert_eq!(response.header("content-type"), Some("application/json"));
     assert_eq!(response.header("cache-control"), Some("no-store"));
@@ -59,7 +59,7 @@ async fn json_and_grpc_return_the_same_family() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_return_200_and_failures_return_problem_details() {
     let rig = Rig::start().await;
-    let unknown = call(rig.addr, GET_FAMILY, &get_family()).await;
+    let unknown = call(rig.addr, GET_FAMILY, &get_family_request()).await;
     assert_eq!(unknown.status, 200, "{unknown:?}");
     assert_eq!(unknown.json()["refusal"]["code"], "CODE_NOT_FOUND");
 
@@ -97,7 +97,7 @@ async fn revocation_over_json_is_visible_over_grpc() {
     assert_eq!(retry.json()["position"], position, "a retry changes nothing");
 
     let rotated = rig.tokens().rotate(with_deadline(holder.rotate(2))).await.expect("a response");
-    let refusal = crate::rig::refused(rotated.into_inner());
+    let refusal = crate::rig::expect_refusal(rotated.into_inner());
     assert_eq!(refusal.code, i32::from(v1::refusal::Code::Revoked));
     rig.stop().await;
 }
@@ -107,8 +107,9 @@ async fn empty_criterion_revokes_nothing() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
     let request = json!({ "id": "CQkJCQkJCQkJCQkJCQkJCQ==" });
-    let unset = json!({ "tenant": TENANT, "request": request, "subject": "", "client": CLIENT });
-    let refused = call(rig.addr, REVOKE_WHERE, &unset).await;
+    let empty_subject =
+        json!({ "tenant": TENANT, "request": request, "subject": "", "client": CLIENT });
+    let refused = call(rig.addr, REVOKE_WHERE, &empty_subject).await;
     assert_problem(&refused, 400, "INVALID_REQUEST", "subject");
     assert_eq!(refused.json()["violations"][0]["field"], "subject");
 
@@ -120,12 +121,12 @@ async fn empty_criterion_revokes_nothing() {
 
     // A request that spells out every default value is accepted, because some protobuf JSON
     // printers produce that form.
-    let printed = json!({
+    let with_all_defaults = json!({
         "tenant": TENANT, "request": request, "subject": "", "client": CLIENT, "device": "",
         "wholeTenant": false, "reason": "", "session": "", "region": "", "ip": "",
         "attributes": {}, "exceptFamilyIds": [], "exceptSessions": [], "dryRun": false,
     });
-    let revoked = call(rig.addr, REVOKE_WHERE, &printed).await;
+    let revoked = call(rig.addr, REVOKE_WHERE, &with_all_defaults).await;
     assert!(revoked.json()["position"] != "0" && revoked.status == 200, "{revoked:?}");
     rig.stop().await;
 }
@@ -134,7 +135,7 @@ async fn empty_criterion_revokes_nothing() {
 async fn request_id_is_optional_and_idempotency_key_deduplicates_calls() {
     let rig = Rig::start().await;
     let revocation = json!({ "tenant": TENANT, "subject": "alice" });
-    let position = async |key: Option<&str>, revocation: &Value| {
+    let send_revocation = async |key: Option<&str>, revocation: &Value| {
         let mut headers = vec![("Content-Type", "application/json")];
         headers.extend(key.map(|key| ("Idempotency-Key", key)));
         let body = revocation.to_string();
@@ -143,14 +144,15 @@ async fn request_id_is_optional_and_idempotency_key_deduplicates_calls() {
         response.json()
     };
 
-    let first = position(None, &revocation).await;
-    let second = position(None, &revocation).await;
+    let first = send_revocation(None, &revocation).await;
+    let second = send_revocation(None, &revocation).await;
     assert_ne!(first["position"], second["position"], "both calls must be executed");
 
     // With a key, a retry returns the first result, and a different request is refused.
-    let first = position(Some("logout-1"), &revocation).await;
-    assert_eq!(position(Some("logout-1"), &revocation).await["position"], first["position"]);
-    let other = position(Some("logout-1"), &json!({ "tenant": TENANT, "subject": "bob" })).await;
+    let first = send_revocation(Some("logout-1"), &revocation).await;
+    assert_eq!(send_revocation(Some("logout-1"), &revocation).await["position"], first["position"]);
+    let other =
+        send_revocation(Some("logout-1"), &json!({ "tenant": TENANT, "subject": "bob" })).await;
     assert_eq!(other["refusal"]["code"], "CODE_NAME_REUSED", "{other}");
     rig.stop().await;
 }
@@ -161,9 +163,9 @@ async fn batched_operations_get_independent_results() {
     let rig = Rig::start().await;
     rig.family(1).await;
     let operations = json!({ "operations": [
-        { "getFamily": get_family() },
+        { "getFamily": get_family_request() },
         { "getFamily": { "tenant": TENANT, "familyId": "AQE=" } },
-        { "revokeFamily": get_family() },
+        { "revokeFamily": get_family_request() },
         { "getFamily": { "tenant": TENANT, "familyId": "AgICAgICAgICAgICAgICAg==" } },
     ] });
 
@@ -181,14 +183,14 @@ async fn batched_operations_get_independent_results() {
     let single = |operation: Value| json!({ "operations": [operation] });
     let listing = single(json!({ "listFamilies": { "tenant": TENANT } }));
     let duplicate_tags = json!({ "operations": [{ "tag": "1" }, { "tag": "1" }] });
-    let unset = single(json!({ "revokeWhere": { "tenant": TENANT, "subject": "" } }));
-    let many = json!({ "operations": vec![json!({ "getFamily": get_family() }); 33] });
+    let empty_subject = single(json!({ "revokeWhere": { "tenant": TENANT, "subject": "" } }));
+    let too_many = json!({ "operations": vec![json!({ "getFamily": get_family_request() }); 33] });
     for (request, expected) in [
         (json!({}), "1 to 32"),
-        (many, "1 to 32"),
+        (too_many, "1 to 32"),
         (listing, "a call of its own"),
         (duplicate_tags, "a tag twice"),
-        (unset, "without a value"),
+        (empty_subject, "without a value"),
     ] {
         assert_problem(&call(rig.addr, PIPELINE, &request).await, 400, "INVALID_REQUEST", expected);
     }
@@ -246,10 +248,10 @@ async fn the_error_for_an_invalid_body_names_the_problem() {
     let post = async |headers: &[(&str, &str)], body: &[u8]| {
         request(rig.addr, "POST", GET_FAMILY, headers, body).await
     };
-    let good = get_family().to_string();
+    let valid_body = get_family_request().to_string();
 
     for headers in [&[][..], &[("Content-Type", "text/plain")], &[("Content-Type", "é")]] {
-        let response = post(headers, good.as_bytes()).await;
+        let response = post(headers, valid_body.as_bytes()).await;
         assert_problem(&response, 415, "INVALID_REQUEST", "application/json");
     }
 
@@ -267,16 +269,17 @@ async fn the_error_for_an_invalid_body_names_the_problem() {
         "jeton.v1.GetFamilyRequest",
     );
 
-    let wrong = post(&[json], br#"{"familyId":"jrt_secret!"}"#).await;
-    assert_problem(&wrong, 400, "UNDECODABLE_MESSAGE", "wrong type");
-    assert!(!wrong.body.contains("secret"), "{wrong:?}");
+    let invalid_id = post(&[json], br#"{"familyId":"jrt_secret!"}"#).await;
+    assert_problem(&invalid_id, 400, "UNDECODABLE_MESSAGE", "wrong type");
+    assert!(!invalid_id.body.contains("secret"), "{invalid_id:?}");
 
-    let late = post(&[json, ("Jeton-Deadline-Ms", "soon")], good.as_bytes()).await;
-    assert_problem(&late, 400, "INVALID_REQUEST", "Jeton-Deadline-Ms");
+    let invalid_deadline =
+        post(&[json, ("Jeton-Deadline-Ms", "soon")], valid_body.as_bytes()).await;
+    assert_problem(&invalid_deadline, 400, "INVALID_REQUEST", "Jeton-Deadline-Ms");
     let huge = vec![b' '; 4 * 1024 * 1024 + 1];
     assert_problem(&post(&[json], &huge).await, 413, "TOO_LARGE", "4194304");
-    let good = post(&[json, ("Jeton-Deadline-Ms", "30000")], good.as_bytes()).await;
-    assert_eq!(good.status, 200, "{good:?}");
+    let accepted = post(&[json, ("Jeton-Deadline-Ms", "30000")], valid_body.as_bytes()).await;
+    assert_eq!(accepted.status, 200, "{accepted:?}");
     rig.stop().await;
 }
 

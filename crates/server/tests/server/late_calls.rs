@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use crate::rig::{Rig, TEST_TIMEOUT, create_family_request, id, with_deadline};
 
-const CREATE: &str = "jeton.v1.TokenService/CreateFamily";
+const CREATE_FAMILY_PATH: &str = "jeton.v1.TokenService/CreateFamily";
 
 /// Opens a raw HTTP/2 connection.
 async fn connect(rig: &Rig) -> SendRequest<Bytes> {
@@ -78,8 +78,13 @@ async fn expired_mutation_is_refused_and_changes_nothing() {
 
     // Each of these timeouts is below one millisecond, which counts as expired.
     for (number, grpc_timeout) in (1..).zip(["0S", "0n", "1n", "1u", "999u", "999999n"]) {
-        let (pending, _stream) =
-            send(&rig, &mut http2, CREATE, grpc_timeout, Some(&create_family_request(number)));
+        let (pending, _stream) = send(
+            &rig,
+            &mut http2,
+            CREATE_FAMILY_PATH,
+            grpc_timeout,
+            Some(&create_family_request(number)),
+        );
         assert_expired(&read_failure(pending).await, grpc_timeout);
     }
 
@@ -104,7 +109,8 @@ async fn expired_mutation_is_refused_and_changes_nothing() {
     }
 
     // The connection is still usable, and a refused request succeeds when it is resent in time.
-    let (pending, _stream) = send(&rig, &mut http2, CREATE, "30S", Some(&create_family_request(1)));
+    let (pending, _stream) =
+        send(&rig, &mut http2, CREATE_FAMILY_PATH, "30S", Some(&create_family_request(1)));
     let response = timeout(TEST_TIMEOUT, pending).await.expect("in time").expect("a response");
     assert!(Status::from_header_map(response.headers()).is_none(), "{response:?}");
     assert_eq!(rig.status().await.commands_applied, before.commands_applied + 1);
@@ -115,7 +121,8 @@ async fn expired_mutation_is_refused_and_changes_nothing() {
 async fn expired_call_is_refused_before_its_body_arrives() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
-    let (pending, _open) = send(&rig, &mut http2, CREATE, "1n", None::<&v1::CreateFamilyRequest>);
+    let (pending, _open) =
+        send(&rig, &mut http2, CREATE_FAMILY_PATH, "1n", None::<&v1::CreateFamilyRequest>);
     assert_expired(&read_failure(pending).await, "1n");
     rig.stop().await;
 }

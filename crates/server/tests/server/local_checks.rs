@@ -24,7 +24,7 @@ async fn local_check_count(rig: &Rig) -> Value {
 }
 
 /// Runs `call`, and returns whether the node served it from its local state.
-async fn is_local(rig: &Rig, call: impl Future) -> bool {
+async fn is_served_locally(rig: &Rig, call: impl Future) -> bool {
     let before = local_check_count(rig).await;
     call.await;
     local_check_count(rig).await != before
@@ -33,7 +33,7 @@ async fn is_local(rig: &Rig, call: impl Future) -> bool {
 /// Repeats a call until it is served locally. The node does that only after it has recently
 /// confirmed that its state is up to date.
 async fn wait_until_local<F: Future>(rig: &Rig, call: impl Fn() -> F) {
-    let attempts = async { while !is_local(rig, call()).await {} };
+    let attempts = async { while !is_served_locally(rig, call()).await {} };
     tokio::time::timeout(std::time::Duration::from_secs(20), attempts)
         .await
         .expect("a local answer");
@@ -77,7 +77,7 @@ async fn only_active_logins_far_from_expiry_are_checked_locally() {
         (CHECK_ACCESS, json!({ "tokens": [alice, bob] })),
         (CHECK_ACCESS, json!({ "tokens": [{}] })),
     ] {
-        assert!(!is_local(&rig, call(path, body.clone())).await, "{body}");
+        assert!(!is_served_locally(&rig, call(path, body.clone())).await, "{body}");
     }
     rig.stop().await;
 }

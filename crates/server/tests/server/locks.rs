@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::pipelines::{Pipeline, create, operation};
+use crate::pipelines::{Pipeline, create_family_operation, operation};
 use crate::rig::{Rig, TENANT, TEST_TIMEOUT, id, name, with_deadline};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
@@ -104,8 +104,8 @@ async fn waiters_acquire_the_lock_in_order() {
     assert!(second.waited && second.fence > first.fence, "{second:?}");
     assert!(!third.is_finished(), "the third caller must still be waiting");
 
-    let late = release(&rig, 11, 1, first.fence).await.expect("an old lease is refused");
-    assert_eq!(late.code(), v1::refusal::Code::Lost);
+    let refusal = release(&rig, 11, 1, first.fence).await.expect("an old lease is refused");
+    assert_eq!(refusal.code(), v1::refusal::Code::Lost);
 
     assert_eq!(release(&rig, 12, 2, second.fence).await, None);
     let third = expect_grant(third.await.expect("no panic").expect("a response"));
@@ -125,7 +125,9 @@ async fn timed_out_acquire_reports_the_current_holder() {
     for (number, wait_ms) in [(2, 0), (3, 150)] {
         let started = Instant::now();
         let response = acquire(&rig, number, wait_ms).await.expect("a response");
-        let Some(AcquireOutcome::Refusal(refusal)) = response.outcome else { panic!("{response:?}") };
+        let Some(AcquireOutcome::Refusal(refusal)) = response.outcome else {
+            panic!("{response:?}")
+        };
         assert_eq!(refusal.code(), v1::refusal::Code::Held);
         let held = refusal.held.expect("the current holder");
         assert_eq!(held.holder, "holder 1");
@@ -141,7 +143,7 @@ async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
     let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let disconnected = spawn_waiter(&rig, 2, 1).await;
     let reconnected = spawn_waiter(&rig, 3, 2).await;
-    let last = spawn_waiter(&rig, 4, 3).await;
+    let last_waiter = spawn_waiter(&rig, 4, 3).await;
 
     disconnected.abort();
     reconnected.abort();
@@ -155,9 +157,9 @@ async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
     let reconnected =
         expect_grant(reconnected.await.expect("no panic").expect("a response").into_inner());
-    assert!(!last.is_finished());
+    assert!(!last_waiter.is_finished());
     assert_eq!(release(&rig, 11, 3, reconnected.fence).await, None);
-    expect_grant(last.await.expect("no panic").expect("a response"));
+    expect_grant(last_waiter.await.expect("no panic").expect("a response"));
     rig.stop().await;
 }
 
@@ -184,19 +186,26 @@ async fn waiting_acquire_does_not_block_its_pipeline() {
     let mut pipeline = Pipeline::open(&rig).await;
 
     // Operation 8 gets its response while operation 7 still waits for the lock.
-    pipeline.send(vec![operation(7, OperationRequest::Acquire(acquire_request(2, 15_000))), create(8)]).await;
+    pipeline
+        .send(vec![
+            operation(7, OperationRequest::Acquire(acquire_request(2, 15_000))),
+            create_family_operation(8),
+        ])
+        .await;
     let responses = pipeline.responses(1).await;
     assert!(matches!(responses[&8], OperationResponse::CreateFamily(_)), "{responses:?}");
     wait_for_queue_length(&rig, 1).await;
 
-    let released = v1::ReleaseRequest {
+    let release_request = v1::ReleaseRequest {
         tenant: TENANT.into(),
         request: name(9),
         lease: lease(1, first.fence),
     };
-    pipeline.send(vec![operation(9, OperationRequest::Release(released))]).await;
+    pipeline.send(vec![operation(9, OperationRequest::Release(release_request))]).await;
     let mut responses = pipeline.responses(2).await;
-    let Some(OperationResponse::Acquire(response)) = responses.remove(&7) else { panic!("{responses:?}") };
+    let Some(OperationResponse::Acquire(response)) = responses.remove(&7) else {
+        panic!("{responses:?}")
+    };
     expect_grant(response);
     rig.stop().await;
 }
@@ -243,26 +252,32 @@ async fn published_result_reaches_all_waiters() {
     // working, and `Landed` carries the published result.
     assert_eq!(wait_for_result(&rig, 0, 15_000).await, AwaitOutcome::Grounded(true));
     let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let flying = wait_for_result(&rig, 0, 100).await;
-    assert!(matches!(&flying, AwaitOutcome::Flying(held) if held.fence == first.fence), "{flying:?}");
+    let pending = wait_for_result(&rig, 0, 100).await;
+    assert!(
+        matches!(&pending, AwaitOutcome::Flying(held) if held.fence == first.fence),
+        "{pending:?}"
+    );
 
     let mut pipeline = Pipeline::open(&rig).await;
-    let awaits = (1..=100).map(|tag| operation(tag, OperationRequest::Await(await_request(0, 15_000))));
+    let awaits =
+        (1..=100).map(|tag| operation(tag, OperationRequest::Await(await_request(0, 15_000))));
     // The response to a later operation proves that the earlier ones are waiting.
-    pipeline.send(awaits.chain([create(200)]).collect()).await;
+    pipeline.send(awaits.chain([create_family_operation(200)]).collect()).await;
     pipeline.responses(1).await;
 
     assert_eq!(publish(&rig, 9, first.fence, true).await, None);
     for (tag, reply) in pipeline.responses(100).await {
         let OperationResponse::Await(response) = reply else { panic!("{tag}: {reply:?}") };
-        let Some(AwaitOutcome::Landed(result)) = response.outcome else { panic!("{tag}: no result") };
+        let Some(AwaitOutcome::Landed(result)) = response.outcome else {
+            panic!("{tag}: no result")
+        };
         assert_eq!((result.fence, result.sealed_result), (first.fence, id(9)));
     }
 
     // No newer result exists, and the lock is free, so the call returns without waiting.
     assert_eq!(wait_for_result(&rig, first.fence, 15_000).await, AwaitOutcome::Grounded(true));
-    let late = publish(&rig, 10, first.fence, false).await.expect("a released lease is refused");
-    assert_eq!(late.code(), v1::refusal::Code::Lost);
+    let refusal = publish(&rig, 10, first.fence, false).await.expect("a released lease is refused");
+    assert_eq!(refusal.code(), v1::refusal::Code::Lost);
     rig.stop().await;
 }
 
@@ -271,7 +286,12 @@ async fn release_without_a_result_wakes_waiters() {
     let rig = Rig::start().await;
     let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let mut pipeline = Pipeline::open(&rig).await;
-    pipeline.send(vec![operation(1, OperationRequest::Await(await_request(0, 15_000))), create(2)]).await;
+    pipeline
+        .send(vec![
+            operation(1, OperationRequest::Await(await_request(0, 15_000))),
+            create_family_operation(2),
+        ])
+        .await;
     pipeline.responses(1).await;
 
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);

@@ -61,17 +61,17 @@ async fn active_login_counts_follow_revocations_and_survive_a_restart() {
     let criteria = json!({ "tenant": TENANT, "subject": "alice" });
     let revoked = call(rig.addr, "/v1/RevocationService/RevokeWhere", &criteria).await;
     assert_eq!(revoked.status, 200, "{revoked:?}");
-    let before = wait_for_counts(&rig, 1, 0).await;
-    assert!(before.position > logins.position);
+    let before_restart = wait_for_counts(&rig, 1, 0).await;
+    assert!(before_restart.position > logins.position);
 
     let rig = Rig::start_in(rig.stop().await).await;
-    let after = wait_for_counts(&rig, 1, 0).await;
-    assert_eq!(after.clients, before.clients);
+    let after_restart = wait_for_counts(&rig, 1, 0).await;
+    assert_eq!(after_restart.clients, before_restart.clients);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reuses_are_listed_by_release_without_personal_data() {
+async fn reuse_listing_shows_the_app_release_but_no_personal_data() {
     let rig = Rig::start().await;
     let history = "/v1/SubjectService/GetLoginHistory";
     for (subject, release) in [("alice", "4.1"), ("bob", "4.2")] {
@@ -114,7 +114,7 @@ async fn reuses_are_listed_by_release_without_personal_data() {
         );
     }
 
-    let none = json!({ "tenant": TENANT, "reuses": false });
-    assert_eq!(call(rig.addr, history, &none).await.status, 400);
+    let without_criteria = json!({ "tenant": TENANT, "reuses": false });
+    assert_eq!(call(rig.addr, history, &without_criteria).await.status, 400);
     rig.stop().await;
 }

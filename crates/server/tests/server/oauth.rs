@@ -11,8 +11,8 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::rig::{
-    CLIENT, Rig, TENANT, TokenHolder, config, create_family_request, refused, rotated, tenant,
-    with_deadline,
+    CLIENT, Rig, TENANT, TokenHolder, config, create_family_request, expect_refusal,
+    expect_rotated, tenant, with_deadline,
 };
 use crate::web::{HttpResponse, request, send};
 
@@ -126,13 +126,13 @@ async fn a_client_revokes_its_own_token_and_a_retry_succeeds() {
     let rig = start().await;
     let first = rig.family(1).await;
     let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
-    let head = first.next(&rotated(response.into_inner()));
+    let head = first.next(&expect_rotated(response.into_inner()));
 
     // A spent token also revokes its family, and the type hint is ignored.
     let form = format!("token={}&token_type_hint=access_token", token_text(&first));
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     let response = rig.tokens().rotate(with_deadline(head.rotate(11))).await.expect("a response");
-    assert_eq!(refused(response.into_inner()).code(), v1::refusal::Code::Revoked);
+    assert_eq!(expect_refusal(response.into_inner()).code(), v1::refusal::Code::Revoked);
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     rig.stop().await;
 }
@@ -142,8 +142,8 @@ async fn another_clients_token_is_refused_unless_the_client_may_revoke_any() {
     let rig = start().await;
     let head = rig.family(1).await;
     let form = format!("token={}", token_text(&head));
-    error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
-    error(&post(&rig, REVOKE, API_AUTH, &form).await, 400, "unauthorized_client");
+    assert_oauth_error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
+    assert_oauth_error(&post(&rig, REVOKE, API_AUTH, &form).await, 400, "unauthorized_client");
     assert!(is_active(&rig, &head).await, "nothing changed");
 
     assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &form).await);
@@ -160,16 +160,16 @@ async fn public_client_revokes_its_own_tokens_with_only_its_id() {
     let secret_digest = digest.0.to_vec().into();
     let family = v1::CreateFamilyRequest { opaque: true, secret_digest, ..family };
     rig.tokens().create_family(with_deadline(family)).await.expect("a response");
-    let others = rig.family(2).await;
+    let foreign_token = rig.family(2).await;
     let post = async |path: &str, form: String| {
         request(rig.addr, "POST", path, &[FORM], form.as_bytes()).await
     };
 
     let own_form = format!("client_id=phone&token={text}");
-    error(&post(INTROSPECT, own_form.clone()).await, 400, "unauthorized_client");
-    let foreign = format!("client_id=phone&token={}", self::token_text(&others));
-    error(&post(REVOKE, foreign).await, 400, "invalid_grant");
-    assert!(is_active(&rig, &others).await);
+    assert_oauth_error(&post(INTROSPECT, own_form.clone()).await, 400, "unauthorized_client");
+    let foreign = format!("client_id=phone&token={}", self::token_text(&foreign_token));
+    assert_oauth_error(&post(REVOKE, foreign).await, 400, "invalid_grant");
+    assert!(is_active(&rig, &foreign_token).await);
 
     // `[16..]` strips `client_id=phone&` from the form.
     assert_eq!(
@@ -186,7 +186,7 @@ async fn revoking_an_unverifiable_jwt_returns_unsupported_token_type() {
     let rig = start().await;
     let signed = "eyJhbGciOiJSUzI1NiIsInR5cCI6ImF0K2p3dCJ9.eyJqdGkiOiIxIn0.c2lnbmF0dXJl";
     let response = post(&rig, REVOKE, WEB_AUTH, &format!("token={signed}")).await;
-    error(&response, 400, "unsupported_token_type");
+    assert_oauth_error(&response, 400, "unsupported_token_type");
 
     // Texts that only resemble a JWT are treated as unknown tokens.
     for other in ["opaque-text.with.two-dots-in-it", "e30.only-one-dot-is-in-this-one"] {
@@ -200,19 +200,19 @@ async fn revoking_an_unverifiable_jwt_returns_unsupported_token_type() {
 async fn unknown_token_is_inactive_and_revoking_it_succeeds() {
     let rig = start().await;
     let head = rig.family(1).await;
-    let good = token_text(&head);
+    let valid_token = token_text(&head);
     let mut forged = head.clone();
     forged.token.mac = vec![0; 16].into();
     let mut unknown = head.clone();
     unknown.family = 77;
-    let mut other_tenant = NativeToken::parse(&good).expect("a token");
+    let mut other_tenant = NativeToken::parse(&valid_token).expect("a token");
     other_tenant.tenant_tag = [0; 4];
 
     for token in [
         "nonsense".to_owned(),
         "jrt_".to_owned(),
-        good[..good.len() - 1].to_owned(),
-        format!("{good}A"),
+        valid_token[..valid_token.len() - 1].to_owned(),
+        format!("{valid_token}A"),
         "%C3%A9".repeat(200),
         token_text(&forged),
         token_text(&unknown),
@@ -246,7 +246,7 @@ async fn revoking_a_quoted_or_padded_token_is_an_error() {
         ] {
             for client in [WEB_AUTH, OPS_AUTH] {
                 let response = post(&rig, REVOKE, client, &format!("token={pasted}")).await;
-                error(&response, 400, "invalid_request");
+                assert_oauth_error(&response, 400, "invalid_request");
                 assert!(response.body.contains("nothing was revoked"), "{response:?}");
             }
             // Resource servers get `active: false`, as for any other text.
@@ -264,7 +264,7 @@ async fn introspection_returns_claims_only_for_active_tokens() {
     let rig = start().await;
     let first = rig.family(1).await;
     let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
-    let issued = rotated(response.into_inner());
+    let issued = expect_rotated(response.into_inner());
     let head = first.next(&issued);
 
     let form = format!("token={}", token_text(&head));
@@ -291,7 +291,7 @@ async fn introspection_returns_claims_only_for_active_tokens() {
     // The result depends on the client's permissions.
     assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
     assert_token_inactive(&post(&rig, INTROSPECT, APP_AUTH, &form).await);
-    error(&post(&rig, INTROSPECT, OPS_AUTH, &form).await, 400, "unauthorized_client");
+    assert_oauth_error(&post(&rig, INTROSPECT, OPS_AUTH, &form).await, 400, "unauthorized_client");
 
     // Spent and revoked tokens are inactive.
     assert_token_inactive(
@@ -335,7 +335,7 @@ async fn client_must_use_exactly_one_authentication_method() {
             assert!(path.starts_with("/t//"), "{response:?}");
             continue;
         }
-        error(&response, 401, "invalid_client");
+        assert_oauth_error(&response, 401, "invalid_client");
         let challenge = response.header("www-authenticate");
         assert!(challenge.is_some_and(|text| text.starts_with("Basic realm=")), "{response:?}");
     }
@@ -343,7 +343,7 @@ async fn client_must_use_exactly_one_authentication_method() {
     // Using both methods at once is refused.
     let both = [FORM, ("Authorization", WEB_AUTH)];
     let both = send(INTROSPECT, &both, &format!("{token}&{secret}")).await;
-    error(&both, 400, "invalid_request");
+    assert_oauth_error(&both, 400, "invalid_request");
     rig.stop().await;
 }
 
@@ -356,22 +356,26 @@ async fn malformed_forms_are_refused() {
     };
 
     let json = ("Content-Type", "application/json");
-    error(&send_form(&[auth, json], b"token=a").await, 415, "invalid_request");
-    error(&send_form(&[auth], b"token=a").await, 415, "invalid_request");
+    assert_oauth_error(&send_form(&[auth, json], b"token=a").await, 415, "invalid_request");
+    assert_oauth_error(&send_form(&[auth], b"token=a").await, 415, "invalid_request");
     for form in [&b""[..], b"token=", b"token", b"token=a&token=b", b"token=\xff", b"token=%f"] {
-        error(&send_form(&[auth, FORM], form).await, 400, "invalid_request");
+        assert_oauth_error(&send_form(&[auth, FORM], form).await, 400, "invalid_request");
     }
     let doubled = b"token=a&foo=1&foo=2";
-    error(&send_form(&[auth, FORM], doubled).await, 400, "invalid_request");
+    assert_oauth_error(&send_form(&[auth, FORM], doubled).await, 400, "invalid_request");
 
     // A form of exactly 16 KiB is accepted, and one more byte is refused.
     let large = [&b"token="[..], &[b'a'; 16 * 1024 - 6]].concat();
     assert_revocation_ok(&send_form(&[auth, FORM], &large).await);
     let larger = [&large[..], b"a"].concat();
-    error(&send_form(&[auth, FORM], &larger).await, 413, "invalid_request");
+    assert_oauth_error(&send_form(&[auth, FORM], &larger).await, 413, "invalid_request");
 
-    let late = ("Jeton-Deadline-Ms", "never");
-    error(&send_form(&[auth, FORM, late], b"token=a").await, 400, "invalid_request");
+    let invalid_deadline = ("Jeton-Deadline-Ms", "never");
+    assert_oauth_error(
+        &send_form(&[auth, FORM, invalid_deadline], b"token=a").await,
+        400,
+        "invalid_request",
+    );
     for path in [REVOKE, INTROSPECT] {
         let response = request(rig.addr, "GET", path, &[auth], b"").await;
         assert_eq!(
@@ -386,10 +390,10 @@ async fn malformed_forms_are_refused() {
         "POST {REVOKE} HTTP/1.1\r\nHost: n\r\nConnection: close\r\nJeton-Deadline-Ms: 50\r\n\
          Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 9\r\n\r\ntoken="
     );
-    error(&send(rig.addr, head.as_bytes()).await, 400, "invalid_request");
+    assert_oauth_error(&send(rig.addr, head.as_bytes()).await, 400, "invalid_request");
 
-    let alive = rig.family(1).await;
-    assert!(is_active(&rig, &alive).await);
+    let holder = rig.family(1).await;
+    assert!(is_active(&rig, &holder).await);
     rig.stop().await;
 }
 
@@ -398,7 +402,7 @@ async fn quorum_loss_returns_503_with_retry_after() {
     let mut rigs = crate::clusters::start_cluster_with(with_clients).await;
     rigs[0].create_tenant().await;
     let token = token_text(&rigs[0].family(1).await);
-    let last = rigs.pop().expect("three nodes");
+    let survivor = rigs.pop().expect("three nodes");
     for rig in rigs {
         rig.stop().await;
     }
@@ -406,14 +410,14 @@ async fn quorum_loss_returns_503_with_retry_after() {
     let headers = [FORM, ("Authorization", WEB_AUTH), ("Jeton-Deadline-Ms", "300")];
     for path in [REVOKE, INTROSPECT] {
         let form = format!("token={token}");
-        let response = request(last.addr, "POST", path, &headers, form.as_bytes()).await;
-        error(&response, 503, "temporarily_unavailable");
+        let response = request(survivor.addr, "POST", path, &headers, form.as_bytes()).await;
+        assert_oauth_error(&response, 503, "temporarily_unavailable");
         assert!(response.header("retry-after").is_some(), "{response:?}");
     }
 
-    assert_eq!(crate::web::get(last.addr, "/livez").await.status, 200);
-    crate::probes::wait_until_not_ready(&last).await;
-    last.stop().await;
+    assert_eq!(crate::web::get(survivor.addr, "/livez").await.status, 200);
+    crate::probes::wait_until_not_ready(&survivor).await;
+    survivor.stop().await;
 }
 
 /// Stores an OAuth client with these secrets in the cluster. Returns its new version.
@@ -447,7 +451,7 @@ async fn stored_and_configured_clients_can_both_revoke() {
     let revoke =
         async |form: &str| request(rig.addr, "POST", REVOKE, &[FORM], form.as_bytes()).await;
 
-    error(&revoke(&form(&first, "kept-secret")).await, 401, "invalid_client");
+    assert_oauth_error(&revoke(&form(&first, "kept-secret")).await, 401, "invalid_client");
     assert_eq!(store_client(&rig, 0, &["kept-secret"]).await.expect("made"), 1);
     assert_revocation_ok(&revoke(&form(&first, "kept-secret")).await);
     assert!(!is_active(&rig, &first).await);
@@ -456,7 +460,7 @@ async fn stored_and_configured_clients_can_both_revoke() {
     // Replacing the stored secret invalidates the old one. The configured secret still works.
     assert!(store_client(&rig, 0, &["other"]).await.is_err(), "version 0 is outdated");
     assert_eq!(store_client(&rig, 1, &["newer-secret"]).await.expect("changed"), 2);
-    error(&revoke(&form(&second, "kept-secret")).await, 401, "invalid_client");
+    assert_oauth_error(&revoke(&form(&second, "kept-secret")).await, 401, "invalid_client");
     assert_revocation_ok(
         &post(&rig, REVOKE, WEB_AUTH, &format!("token={}", token_text(&second))).await,
     );

@@ -66,7 +66,7 @@ async fn every_documented_path_is_served() {
             let method = method.to_ascii_uppercase();
             let response = request(rig.addr, &method, &path, &headers, body).await;
 
-            let expected = match response.status {
+            let is_served = match response.status {
                 200 => true,
                 400 => response.json()["reason"] == "INVALID_REQUEST",
                 401 => ["invalid_client", "UNAUTHENTICATED"]
@@ -76,7 +76,7 @@ async fn every_documented_path_is_served() {
                 404 | 409 | 503 => !response.body.contains("/openapi.json lists all paths"),
                 _ => false,
             };
-            assert!(expected, "{method} {path}: {response:?}");
+            assert!(is_served, "{method} {path}: {response:?}");
         }
     }
     rig.stop().await;

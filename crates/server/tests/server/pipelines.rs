@@ -57,11 +57,11 @@ pub fn operation(tag: u64, request: OperationRequest) -> v1::Operation {
     v1::Operation { tag, deadline_ms: 20_000, request, ..v1::Operation::default() }
 }
 
-pub fn create(tag: u64) -> v1::Operation {
+pub fn create_family_operation(tag: u64) -> v1::Operation {
     operation(tag, OperationRequest::CreateFamily(create_family_request(tag as u8)))
 }
 
-fn get(tag: u64, level: Option<v1::consistency::Level>) -> v1::Operation {
+fn get_family_operation(tag: u64, level: Option<v1::consistency::Level>) -> v1::Operation {
     let request = v1::GetFamilyRequest {
         tenant: TENANT.into(),
         family_id: id(1),
@@ -73,27 +73,29 @@ fn get(tag: u64, level: Option<v1::consistency::Level>) -> v1::Operation {
 
 /// Builds a read that blocks until its deadline, because it waits for an unreachable position.
 pub fn blocked_read(tag: u64, deadline_ms: u64) -> v1::Operation {
-    let future = get(tag, Some(v1::consistency::Level::AtLeastPosition(u64::MAX)));
-    v1::Operation { deadline_ms, ..future }
+    let read = get_family_operation(tag, Some(v1::consistency::Level::AtLeastPosition(u64::MAX)));
+    v1::Operation { deadline_ms, ..read }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_operation_gets_a_response_with_its_tag() {
     let rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
-    pipeline.send((1..=200).map(create).collect()).await;
+    pipeline.send((1..=200).map(create_family_operation).collect()).await;
     let responses = pipeline.responses(200).await;
     for (tag, response) in responses {
-        let OperationResponse::CreateFamily(created) = response else { panic!("{tag}: {response:?}") };
+        let OperationResponse::CreateFamily(created) = response else {
+            panic!("{tag}: {response:?}")
+        };
         let outcome = created.outcome.expect("an outcome");
         assert!(matches!(outcome, v1::create_family_response::Outcome::Created(_)), "{tag}");
     }
 
-    let batched = rig.status().await;
+    let status = rig.status().await;
     assert!(
-        batched.log_entries < 200,
+        status.log_entries < 200,
         "concurrent commands must be batched: {} entries",
-        batched.log_entries
+        status.log_entries
     );
     rig.stop().await;
 }
@@ -104,17 +106,27 @@ async fn invalid_operation_does_not_fail_the_others() {
     let mut pipeline = Pipeline::open(&rig).await;
     let mut without_subject = create_family_request(2);
     without_subject.subject.clear();
-    let late = v1::Operation { deadline_ms: 0, ..create(4) };
-    let empty = v1::Operation { request: None, ..create(5) };
+    let without_deadline = v1::Operation { deadline_ms: 0, ..create_family_operation(4) };
+    let empty = v1::Operation { request: None, ..create_family_operation(5) };
     let bad = operation(2, OperationRequest::CreateFamily(without_subject));
-    pipeline.send(vec![create(1), bad, create(3), late, empty]).await;
+    pipeline
+        .send(vec![
+            create_family_operation(1),
+            bad,
+            create_family_operation(3),
+            without_deadline,
+            empty,
+        ])
+        .await;
 
     let responses = pipeline.responses(5).await;
     for tag in [1, 3] {
         assert!(matches!(responses[&tag], OperationResponse::CreateFamily(_)), "{tag}");
     }
     for (tag, field) in [(2, "subject"), (4, "deadline_ms"), (5, "request")] {
-        let OperationResponse::Failure(failure) = &responses[&tag] else { panic!("{tag} did not fail") };
+        let OperationResponse::Failure(failure) = &responses[&tag] else {
+            panic!("{tag} did not fail")
+        };
         assert_eq!(failure.code, Code::InvalidArgument as i32);
         assert_eq!(failure.violations[0].field, field);
         assert!(failure.not_executed && failure.reason == "INVALID_REQUEST");
@@ -129,7 +141,9 @@ async fn one_message_can_mix_consistency_levels() {
     rig.family(1).await;
     let mut pipeline = Pipeline::open(&rig).await;
     let levels = [None, Some(Level::BoundedMaxAgeMs(5_000)), Some(Level::AtLeastPosition(1))];
-    pipeline.send((0..60).map(|tag| get(tag, levels[tag as usize % 3])).collect()).await;
+    pipeline
+        .send((0..60).map(|tag| get_family_operation(tag, levels[tag as usize % 3])).collect())
+        .await;
     for (tag, response) in pipeline.responses(60).await {
         let OperationResponse::GetFamily(fetched) = response else { panic!("{tag}: {response:?}") };
         let outcome = fetched.outcome.expect("an outcome");
@@ -142,13 +156,16 @@ async fn one_message_can_mix_consistency_levels() {
 async fn read_at_an_unreachable_position_times_out() {
     let rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
-    pipeline.send(vec![blocked_read(1, 50), get(2, None)]).await;
+    pipeline.send(vec![blocked_read(1, 50), get_family_operation(2, None)]).await;
 
     let responses = pipeline.responses(2).await;
     let OperationResponse::Failure(failure) = &responses[&1] else { panic!("the read must fail") };
     assert_eq!(failure.code, Code::DeadlineExceeded as i32, "{failure:?}");
     assert!(failure.not_executed, "reads change nothing");
-    assert!(matches!(responses[&2], OperationResponse::GetFamily(_)), "the other read must succeed");
+    assert!(
+        matches!(responses[&2], OperationResponse::GetFamily(_)),
+        "the other read must succeed"
+    );
     rig.stop().await;
 }
 
@@ -156,8 +173,8 @@ async fn read_at_an_unreachable_position_times_out() {
 async fn oversized_message_ends_the_stream_after_pending_responses() {
     let rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
-    pipeline.send(vec![create(1)]).await;
-    pipeline.send((0..1_025).map(|tag| get(tag, None)).collect()).await;
+    pipeline.send(vec![create_family_operation(1)]).await;
+    pipeline.send((0..1_025).map(|tag| get_family_operation(tag, None)).collect()).await;
 
     let responses = pipeline.responses(1).await;
     assert!(matches!(responses[&1], OperationResponse::CreateFamily(_)));
@@ -175,7 +192,7 @@ async fn oversized_message_ends_the_stream_after_pending_responses() {
 async fn half_closed_stream_receives_its_remaining_responses() {
     let rig = Rig::start().await;
     let pipeline = Pipeline::open(&rig).await;
-    pipeline.send((1..=10).map(create).collect()).await;
+    pipeline.send((1..=10).map(create_family_operation).collect()).await;
 
     let mut remaining = pipeline.finish();
     let mut count = 0;

@@ -11,7 +11,7 @@ use crate::rig::{Rig, TENANT, config, create_family_request, with_deadline, with
 
 /// The number of families in the test. The sweep reads one row per log entry here, so this many
 /// families keep the predicates active for a while.
-const FAMILIES: u32 = 800;
+const FAMILY_COUNT: u32 = 800;
 /// Maximum number of active predicates in a tenant.
 const ACTIVE_PREDICATES_MAX: u32 = 64;
 
@@ -22,7 +22,7 @@ fn id(namespace: u8, number: u32) -> Bytes {
     Bytes::copy_from_slice(&bytes)
 }
 
-fn request(namespace: u8, number: u32) -> Option<v1::RequestName> {
+fn request_name(namespace: u8, number: u32) -> Option<v1::RequestName> {
     Some(v1::RequestName { id: id(namespace, number), ..Default::default() })
 }
 
@@ -30,17 +30,17 @@ fn request(namespace: u8, number: u32) -> Option<v1::RequestName> {
 fn subnet_revocation(number: u32) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
-        request: request(2, number),
+        request: request_name(2, number),
         ip: format!("10.{number}.0.0/16"),
         ..v1::RevokeWhereRequest::default()
     }
 }
 
 async fn create_families(rig: &Rig) {
-    let created = (0..FAMILIES).map(|number| {
+    let created = (0..FAMILY_COUNT).map(|number| {
         let mut tokens = rig.tokens();
         let create = v1::CreateFamilyRequest {
-            request: request(1, number),
+            request: request_name(1, number),
             family_id: id(1, number),
             ..create_family_request(1)
         };

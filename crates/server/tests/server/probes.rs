@@ -80,9 +80,9 @@ pub async fn wait_until_not_ready(rig: &Rig) {
 
     assert_eq!(response.status, 503);
     assert!(response.body.starts_with("not ready: "), "{response:?}");
-    let ready = "jeton_ready 0";
+    let not_ready_line = "jeton_ready 0";
     let page = get(rig.addr, "/metrics").await.body;
-    assert!(page.lines().any(|line| line == ready), "{page}");
+    assert!(page.lines().any(|line| line == not_ready_line), "{page}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

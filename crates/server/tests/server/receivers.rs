@@ -238,7 +238,9 @@ async fn receiver_credentials_grant_access_only_to_streams() {
     // A receiver may also authenticate with an access token that has an `ssf.*` scope.
     let token = |claims: Value| {
         let mut all = json!({ "aud": ISSUER, "client_id": "siem" });
-        all.as_object_mut().expect("an object").extend(claims.as_object().expect("an object").clone());
+        all.as_object_mut()
+            .expect("an object")
+            .extend(claims.as_object().expect("an object").clone());
         format!("Bearer {}", signer.sign(all))
     };
 
@@ -351,7 +353,7 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
         call_ok(&rig, "/v1/SessionService/CreateSession", new).await;
     }
 
-    let active = async |subject: &str| {
+    let count_sessions = async |subject: &str| {
         let body = json!({ "tenant": "acme", "subject": subject });
         let all = call_ok(&rig, "/v1/SessionService/ListSessions", body).await;
         all["page"]["sessions"].as_array().expect("sessions").len()
@@ -370,7 +372,7 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
         send_authorized(&rig, &first, "POST", GLOBAL_REVOCATION_PATH, &alice).await.status,
         204
     );
-    assert_eq!((active("alice@acme.example").await, active("bob").await), (0, 2));
+    assert_eq!((count_sessions("alice@acme.example").await, count_sessions("bob").await), (0, 2));
 
     // Replayed, unauthorized and invalid requests revoke nothing.
     let bob = json!({ "sub_id": { "format": "iss_sub", "iss": ISSUER, "sub": "bob" } });
@@ -390,13 +392,13 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
             "{expected}: {response:?}"
         );
     }
-    assert_eq!(active("bob").await, 2);
+    assert_eq!(count_sessions("bob").await, 2);
 
     assert_eq!(
         send_authorized(&rig, OPS_AUTH, "POST", GLOBAL_REVOCATION_PATH, &bob).await.status,
         204
     );
-    assert_eq!(active("bob").await, 0);
+    assert_eq!(count_sessions("bob").await, 0);
     rig.stop().await;
 }
 
@@ -404,7 +406,7 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
 async fn assertions_that_may_predate_a_restore_are_refused() {
     let signer = Signer::new("1", Algorithm::ES256);
     let (rig, keys) = start_with_signer(&signer).await;
-    let lost = rig.stop().await;
+    let old_dir = rig.stop().await;
     let [dir, scratch] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let restore = Restore {
         data_dir: dir.path().to_owned(),
@@ -415,7 +417,7 @@ async fn assertions_that_may_predate_a_restore_are_refused() {
         proof_lifetime: jeton_core::backup::DEFAULT_PROOF_LIFETIME,
         encryption_keys: Default::default(),
     };
-    let recovered = offline::recover(lost.path(), scratch.path(), &restore, true).expect("done");
+    let recovered = offline::recover(old_dir.path(), scratch.path(), &restore, true).expect("done");
     let restored_s = recovered.restored.restored_at.0 as f64 / 1_000.0;
     let config = with_signing_client(dir.path(), &keys.path().join("keys.json"));
     let rig = Rig::start_with(dir, config).await;
@@ -423,12 +425,12 @@ async fn assertions_that_may_predate_a_restore_are_refused() {
     let alice = json!({ "sub_id": { "format": "opaque", "id": "alice" } });
     // Assertions dated up to a minute after the restore are refused, to allow for clock skew. Date
     // the valid one just after that minute, so that the test needn't wait.
-    let new_s = restored_s + 60.01;
+    let valid_issued_s = restored_s + 60.01;
     for (jti, issued_s, not_before_s, status) in [
         ("old", restored_s + 59.0, None, 401),
-        ("usable before", new_s, Some(restored_s), 401),
-        ("new", new_s, None, 204),
-        ("new", new_s, None, 401),
+        ("usable before", valid_issued_s, Some(restored_s), 401),
+        ("new", valid_issued_s, None, 204),
+        ("new", valid_issued_s, None, 401),
     ] {
         let assertion = signer.sign(json!({
             "iss": "okta", "sub": "okta", "aud": ISSUER,
@@ -509,7 +511,10 @@ async fn client_assertion_is_validated_and_single_use_across_endpoints() {
         |jti: &str| json!({ "iss": "okta", "sub": "okta", "aud": ISSUER, "jti": jti });
     for (nth, (kind, changes, status, expected)) in cases.into_iter().enumerate() {
         let mut claims = valid_claims(&nth.to_string());
-        claims.as_object_mut().expect("an object").extend(changes.as_object().expect("an object").clone());
+        claims
+            .as_object_mut()
+            .expect("an object")
+            .extend(changes.as_object().expect("an object").clone());
         let response = post(INTROSPECT, &signer.sign_as(kind, claims)).await;
         assert!(
             response.status == status && response.body.contains(expected),
@@ -546,12 +551,13 @@ async fn secrets_echoed_by_a_receiver_are_redacted() {
     create_and_end_session(&rig, "alice", "one").await;
 
     // The receiver's error response quotes the event and the bearer token.
-    let (stream, _) = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("a connection");
+    let (stream, _) =
+        timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("a connection");
     let call = Call::receive(stream).await.expect("it is HTTP").expect("a call");
     let echo = format!("can't read {} of Bearer hunter2-hunter2, or hunter", call.body);
     call.respond(400, &echo).await.expect("the response is sent");
 
-    let reported = async {
+    let wait_for_problem = async {
         loop {
             let tenant = json!({ "tenant": "acme" });
             let all = call_ok(&rig, "/admin/v1/SignalService/ListStreams", tenant).await;
@@ -561,7 +567,7 @@ async fn secrets_echoed_by_a_receiver_are_redacted() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let reason = timeout(TEST_TIMEOUT, reported).await.expect("a problem");
+    let reason = timeout(TEST_TIMEOUT, wait_for_problem).await.expect("a problem");
     assert_eq!(reason, "400 Bad Request can't read ….….… of Bearer …, or …");
     rig.stop().await;
 }
@@ -614,8 +620,8 @@ async fn client_authenticates_with_its_tls_certificate() {
     assert_eq!(post(issue(Purpose::Client, "web.acme.example")).await.status, 200);
     let other = post(issue(Purpose::Client, "api.acme.example")).await;
     assert_eq!((other.status, &other.json()["error"]), (401, &json!("invalid_client")));
-    let none = request(rig.addr, "POST", REVOKE, &content, form).await;
-    assert_eq!(none.status, 401, "{none:?}");
+    let without_certificate = request(rig.addr, "POST", REVOKE, &content, form).await;
+    assert_eq!(without_certificate.status, 401, "{without_certificate:?}");
     rig.stop().await;
 }
 
@@ -643,7 +649,8 @@ async fn receiver_certificate_from_a_configured_ca_is_trusted() {
     assert_eq!(created.status, 201, "{created:?}");
 
     create_and_end_session(&rig, "alice", "one").await;
-    let (stream, _) = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("a connection");
+    let (stream, _) =
+        timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("a connection");
     let call = Call::receive(port.accept(stream)).await.expect("it is HTTPS").expect("a call");
     assert!(call.head.starts_with("post /events"), "{}", call.head);
     call.respond(202, "").await.expect("the response is sent");

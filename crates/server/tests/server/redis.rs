@@ -18,7 +18,7 @@ use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, with_deadline};
 pub struct Redis(BufReader<TcpStream>);
 
 /// Encodes a command as a RESP array.
-fn command(args: &[&str]) -> Vec<u8> {
+fn encode_command(args: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
         bytes.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
@@ -42,7 +42,7 @@ impl Redis {
         self.0.get_mut().write_all(bytes).await.expect("sent");
     }
 
-    async fn line(&mut self) -> String {
+    async fn read_line(&mut self) -> String {
         let mut line = String::new();
         timeout(TEST_TIMEOUT, self.0.read_line(&mut line)).await.expect("in time").expect("a line");
         line.trim_end().to_owned()
@@ -63,7 +63,7 @@ impl Redis {
             }
 
             *remaining.last_mut().expect("the stack is not empty") -= 1;
-            let line = self.line().await;
+            let line = self.read_line().await;
             let Some((kind, rest)) = line.split_at_checked(1) else { return "(closed)".into() };
             match (kind, rest) {
                 ("$" | "*", "-1") | ("_", "") => rendered.push_str("nil"),
@@ -86,7 +86,7 @@ impl Redis {
     }
 
     pub async fn execute(&mut self, args: &[&str]) -> String {
-        self.send(&command(args)).await;
+        self.send(&encode_command(args)).await;
         self.read_reply().await
     }
 
@@ -133,8 +133,8 @@ async fn keys_of_all_types_survive_a_restart() {
     let hello = redis.execute(&["HELLO", "3"]).await;
     assert!(hello.contains("server redis") && hello.contains("proto 3"), "{hello}");
     redis.assert_replies(&[("GET sess:1", "nil"), ("SELECT 0", "OK")]).await;
-    let known = "[[get 2 [readonly] 1 1 1] nil [evalsha -3 [noscript] 0 0 0]]";
-    redis.assert_replies(&[("COMMAND INFO get nonsense evalsha", known)]).await;
+    let command_info = "[[get 2 [readonly] 1 1 1] nil [evalsha -3 [noscript] 0 0 0]]";
+    redis.assert_replies(&[("COMMAND INFO get nonsense evalsha", command_info)]).await;
     redis.assert_replies(&[("CLIENT MAINT_NOTIFICATIONS ON", "OK")]).await;
 
     let rig = Rig::start_in(rig.stop().await).await;
@@ -152,9 +152,9 @@ async fn fragmented_pipeline_gets_replies_in_order() {
     let mut bytes = Vec::new();
     for number in 0..300 {
         let key = format!("k{}", number % 7);
-        bytes.extend(command(&["SET", &key, &number.to_string()]));
-        bytes.extend(command(&["GET", &key]));
-        bytes.extend(command(&["ECHO", &number.to_string()]));
+        bytes.extend(encode_command(&["SET", &key, &number.to_string()]));
+        bytes.extend(encode_command(&["GET", &key]));
+        bytes.extend(encode_command(&["ECHO", &number.to_string()]));
     }
 
     // An odd chunk size splits the commands at varying offsets.
@@ -238,13 +238,14 @@ async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
     let rig = Rig::start().await;
     let mut client = Redis::log_in(&rig).await;
     let mut other = Redis::log_in(&rig).await;
-    let failing =
+    let aborted_transaction =
         [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "nil"), ("EXISTS mine", "0")];
-    let passing = [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "[OK]"), ("DEL mine", "1")];
+    let committed_transaction =
+        [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "[OK]"), ("DEL mine", "1")];
 
     client.assert_replies(&[("WATCH code", "OK"), ("GET code", "nil")]).await;
     other.assert_replies(&[("SET code a", "OK")]).await;
-    client.assert_replies(&failing).await;
+    client.assert_replies(&aborted_transaction).await;
 
     // The key is absent at both `WATCH` and `EXEC`. The transaction still aborts, because the
     // client has read a value in between.
@@ -255,8 +256,8 @@ async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
         other.assert_replies(&[("SET code b", "OK")]).await;
         assert_eq!(client.execute(read).await, "b");
         other.assert_replies(&[("DEL code", "1")]).await;
-        client.assert_replies(&failing).await;
-        client.assert_replies(&passing).await;
+        client.assert_replies(&aborted_transaction).await;
+        client.assert_replies(&committed_transaction).await;
         other.assert_replies(&[("SET code c", "OK")]).await;
     }
 
@@ -264,16 +265,16 @@ async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
     // without waiting for the reply to `WATCH`.
     let refused = client.execute(&["WATCH", "code", &"k".repeat(20_000)]).await;
     assert!(refused.starts_with('-'), "{refused}");
-    client.assert_replies(&failing).await;
-    client.assert_replies(&passing).await;
+    client.assert_replies(&aborted_transaction).await;
+    client.assert_replies(&committed_transaction).await;
 
     // The expiry of a watched key aborts the transaction, too.
     client
         .assert_replies(&[("PSETEX code 300 d", "OK"), ("WATCH code", "OK"), ("GET code", "d")])
         .await;
     while other.execute(&["GET", "code"]).await != "nil" {}
-    client.assert_replies(&failing).await;
-    client.assert_replies(&passing).await;
+    client.assert_replies(&aborted_transaction).await;
+    client.assert_replies(&committed_transaction).await;
     rig.stop().await;
 }
 
@@ -391,9 +392,9 @@ async fn scripts_that_change_nothing_write_no_entry() {
 async fn protocol_errors_close_the_connection_but_unknown_commands_do_not() {
     let rig = Rig::start().await;
     let mut healthy = Redis::log_in(&rig).await;
-    let broken =
+    let malformed_inputs =
         ["*1\r\n:5\r\n", "*x\r\n", "*99999999\r\n", "*1\r\n$9999999999\r\n", "*1\r\n$-3\r\n"];
-    for bytes in broken {
+    for bytes in malformed_inputs {
         let mut bad = Redis::log_in(&rig).await;
         bad.send(bytes.as_bytes()).await;
         let reply = bad.read_reply().await;
@@ -484,8 +485,10 @@ async fn large_read_between_pipelined_writes_keeps_its_order() {
     let large = "x".repeat(200_000);
     assert_eq!(redis.execute(&["SET", "a", &large]).await, "OK");
 
-    let count = command(&["INCR", "n"]);
-    redis.send(&[count.clone(), command(&["MGET", "a", "a", "n"]), count].concat()).await;
+    let increment = encode_command(&["INCR", "n"]);
+    redis
+        .send(&[increment.clone(), encode_command(&["MGET", "a", "a", "n"]), increment].concat())
+        .await;
     for expected in ["1", &format!("[{large} {large} 1]"), "2"] {
         let reply = redis.read_reply().await;
         assert!(reply == expected, "{reply:.99}");

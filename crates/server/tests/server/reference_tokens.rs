@@ -8,8 +8,8 @@ use jeton_wire::pb::v1::record_service_client::RecordServiceClient;
 use serde_json::{Value, json};
 
 use crate::oauth::{
-    API_AUTH, APP_AUTH, INTROSPECT, OPS_AUTH, PHOTOS_AUTH, REVOKE, WEB_AUTH, assert_revocation_ok,
-    assert_token_inactive, error, post, start,
+    API_AUTH, APP_AUTH, INTROSPECT, OPS_AUTH, PHOTOS_AUTH, REVOKE, WEB_AUTH, assert_oauth_error,
+    assert_revocation_ok, assert_token_inactive, post, start,
 };
 use crate::rig::{CLIENT, Rig, TENANT, create_family_request, name, with_deadline};
 use crate::signals::call_ok;
@@ -25,7 +25,7 @@ fn digest(text: &str) -> Bytes {
 /// Stores the access token `text` for `alice`, as an authorization server would. `value` holds the
 /// token's claims, and `number` determines the request id.
 pub(crate) async fn store_access_token(rig: &Rig, number: u8, text: &str, value: &[u8]) {
-    let put = v1::PutRecordRequest {
+    let put_request = v1::PutRecordRequest {
         tenant: TENANT.to_owned(),
         request: name(number),
         kind: "at".to_owned(),
@@ -41,8 +41,9 @@ pub(crate) async fn store_access_token(rig: &Rig, number: u8, text: &str, value:
     };
 
     let mut records = RecordServiceClient::new(rig.channel.clone());
-    let put = records.put_record(with_deadline(put)).await.expect("a response").into_inner();
-    assert_eq!(put.refusal, None);
+    let response =
+        records.put_record(with_deadline(put_request)).await.expect("a response").into_inner();
+    assert_eq!(response.refusal, None);
 }
 
 fn alice_claims() -> Value {
@@ -50,7 +51,7 @@ fn alice_claims() -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reference_token_may_name_its_client_by_a_number() {
+async fn client_id_of_a_reference_token_may_be_a_json_number() {
     let rig = start().await;
     store_access_token(&rig, 20, FIRST_TOKEN, br#"{ "client_id": 7 }"#).await;
     let form = format!("token={FIRST_TOKEN}");
@@ -60,7 +61,7 @@ async fn a_reference_token_may_name_its_client_by_a_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reference_token_is_described_by_its_record() {
+async fn introspection_of_a_reference_token_returns_the_claims_in_its_record() {
     let rig = start().await;
     store_access_token(&rig, 20, FIRST_TOKEN, alice_claims().to_string().as_bytes()).await;
 
@@ -92,22 +93,22 @@ async fn a_reference_token_is_described_by_its_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reference_token_ends_with_its_roots_and_by_revocation_of_its_own_client() {
+async fn reference_token_is_revoked_by_its_own_client_or_with_its_subject() {
     let rig = start().await;
     store_access_token(&rig, 20, FIRST_TOKEN, alice_claims().to_string().as_bytes()).await;
     store_access_token(&rig, 21, SECOND_TOKEN, alice_claims().to_string().as_bytes()).await;
-    let first = format!("token={FIRST_TOKEN}");
-    let second = format!("token={SECOND_TOKEN}");
+    let first_form = format!("token={FIRST_TOKEN}");
+    let second_form = format!("token={SECOND_TOKEN}");
 
     // Another client can't revoke the token.
-    error(&post(&rig, REVOKE, APP_AUTH, &first).await, 400, "invalid_grant");
-    assert_eq!(post(&rig, INTROSPECT, API_AUTH, &first).await.json()["active"], true);
+    assert_oauth_error(&post(&rig, REVOKE, APP_AUTH, &first_form).await, 400, "invalid_grant");
+    assert_eq!(post(&rig, INTROSPECT, API_AUTH, &first_form).await.json()["active"], true);
 
     // The token's own client can, and a repeated revocation succeeds, too.
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first).await);
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first).await);
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first).await);
-    assert_eq!(post(&rig, INTROSPECT, API_AUTH, &second).await.json()["active"], true);
+    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first_form).await);
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first_form).await);
+    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first_form).await);
+    assert_eq!(post(&rig, INTROSPECT, API_AUTH, &second_form).await.json()["active"], true);
 
     // Revoking the subject revokes her remaining token.
     let revocation = v1::RevokeWhereRequest {
@@ -117,7 +118,7 @@ async fn a_reference_token_ends_with_its_roots_and_by_revocation_of_its_own_clie
         ..Default::default()
     };
     rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &second).await);
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &second_form).await);
     rig.stop().await;
 }
 
@@ -126,36 +127,36 @@ async fn token_revoked_during_a_suspension_stays_revoked() {
     let rig = start().await;
     store_access_token(&rig, 20, FIRST_TOKEN, alice_claims().to_string().as_bytes()).await;
     store_access_token(&rig, 21, SECOND_TOKEN, alice_claims().to_string().as_bytes()).await;
-    let first = format!("token={FIRST_TOKEN}");
-    let second = format!("token={SECOND_TOKEN}");
+    let first_form = format!("token={FIRST_TOKEN}");
+    let second_form = format!("token={SECOND_TOKEN}");
     let suspension = json!({ "tenant": TENANT, "what": { "subject": "alice" } });
     call_ok(&rig, "/v1/RevocationService/Suspend", suspension.clone()).await;
 
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first).await);
-    error(&post(&rig, REVOKE, APP_AUTH, &first).await, 400, "invalid_grant");
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first).await);
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first_form).await);
+    assert_oauth_error(&post(&rig, REVOKE, APP_AUTH, &first_form).await, 400, "invalid_grant");
+    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first_form).await);
 
     // After the suspension, only the token that was not revoked is active again.
     call_ok(&rig, "/v1/RevocationService/Resume", suspension).await;
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first).await);
-    assert_eq!(post(&rig, INTROSPECT, API_AUTH, &second).await.json()["active"], true);
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first_form).await);
+    assert_eq!(post(&rig, INTROSPECT, API_AUTH, &second_form).await.json()["active"], true);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resource_server_sees_only_access_tokens_for_its_audience() {
     let rig = start().await;
-    let refresh = "rt-5d0c7e2f9a8b4c3d1e6f";
-    let created = v1::CreateFamilyRequest {
+    let refresh_token = "rt-5d0c7e2f9a8b4c3d1e6f";
+    let create_request = v1::CreateFamilyRequest {
         opaque: true,
-        secret_digest: digest(refresh),
+        secret_digest: digest(refresh_token),
         ..create_family_request(1)
     };
-    rig.tokens().create_family(with_deadline(created)).await.expect("a response");
+    rig.tokens().create_family(with_deadline(create_request)).await.expect("a response");
 
     let introspect =
         async |text: &str| post(&rig, INTROSPECT, PHOTOS_AUTH, &format!("token={text}")).await;
-    assert_token_inactive(&introspect(refresh).await);
+    assert_token_inactive(&introspect(refresh_token).await);
 
     // Each case has a token's `aud` claim, and whether it names the photos server.
     let audiences = [
@@ -235,15 +236,19 @@ async fn record_without_valid_claims_is_an_inactive_token() {
 async fn opaque_refresh_token_can_be_introspected_and_revoked() {
     let rig = start().await;
     let text = "rt-5d0c7e2f9a8b4c3d1e6f";
-    let created = v1::CreateFamilyRequest {
+    let create_request = v1::CreateFamilyRequest {
         opaque: true,
         secret_digest: digest(text),
         ..create_family_request(1)
     };
-    let created =
-        rig.tokens().create_family(with_deadline(created)).await.expect("a response").into_inner();
+    let response = rig
+        .tokens()
+        .create_family(with_deadline(create_request))
+        .await
+        .expect("a response")
+        .into_inner();
     use v1::create_family_response::Outcome;
-    assert!(matches!(created.outcome, Some(Outcome::Created(_))), "{created:?}");
+    assert!(matches!(response.outcome, Some(Outcome::Created(_))), "{response:?}");
 
     let form = format!("token={text}");
     for client in [API_AUTH, WEB_AUTH] {
@@ -257,7 +262,7 @@ async fn opaque_refresh_token_can_be_introspected_and_revoked() {
     }
 
     assert_token_inactive(&post(&rig, INTROSPECT, APP_AUTH, &form).await);
-    error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
+    assert_oauth_error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &form).await);
     rig.stop().await;

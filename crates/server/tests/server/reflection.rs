@@ -37,9 +37,9 @@ async fn reflection_lists_services_only_when_enabled() {
     let mut config = config(dir.path());
     config.reflection = true;
     let rig = Rig::start_with(dir, config).await;
-    let found = list_services(&rig).await.expect("reflection is enabled");
+    let services = list_services(&rig).await.expect("reflection is enabled");
     for service in ["jeton.v1.TokenService", "jeton.v1.PipelineService", "grpc.health.v1.Health"] {
-        assert!(found.iter().any(|name| name == service), "{service} is not among {found:?}");
+        assert!(services.iter().any(|name| name == service), "{service} is not among {services:?}");
     }
 
     // Ordinary calls still work with reflection enabled.

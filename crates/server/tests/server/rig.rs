@@ -54,8 +54,8 @@ pub struct Rig {
     pub dir: TempDir,
     /// The API key that the rig presents in its status requests.
     key: Option<ApiKey>,
-    stop: Option<oneshot::Sender<()>>,
-    running: JoinHandle<Result<(), RunError>>,
+    stop_sender: Option<oneshot::Sender<()>>,
+    server_task: JoinHandle<Result<(), RunError>>,
 }
 
 impl Rig {
@@ -110,15 +110,15 @@ impl Rig {
     /// ready.
     pub async fn run(app: App, dir: TempDir, key: Option<ApiKey>) -> Self {
         let addr = app.client_addr();
-        let (stop, stopped) = oneshot::channel::<()>();
-        let running = tokio::spawn(app.run(async move {
+        let (stop, stop_receiver) = oneshot::channel::<()>();
+        let server_task = tokio::spawn(app.run(async move {
             // Dropping the sender also stops the server.
-            let _ = stopped.await;
+            let _ = stop_receiver.await;
         }));
 
         let endpoint = Endpoint::from_shared(format!("http://{addr}")).expect("a valid address");
         let channel = endpoint.connect().await.expect("a connection");
-        let rig = Self { addr, channel, dir, key, stop: Some(stop), running };
+        let rig = Self { addr, channel, dir, key, stop_sender: Some(stop), server_task };
         rig.wait_until_ready().await;
         rig
     }
@@ -176,8 +176,9 @@ impl Rig {
     pub async fn family(&self, number: u8) -> TokenHolder {
         let holder = TokenHolder::first(number);
         let request = create(number, &holder);
-        let created = self.tokens().create_family(with_deadline(request)).await.expect("a response");
-        match created.into_inner().outcome {
+        let response =
+            self.tokens().create_family(with_deadline(request)).await.expect("a response");
+        match response.into_inner().outcome {
             Some(v1::create_family_response::Outcome::Created(token)) => holder.with_issued(&token),
             other => panic!("the family was not created: {other:?}"),
         }
@@ -185,7 +186,7 @@ impl Rig {
 
     /// Asks the server to stop, without waiting.
     pub fn request_stop(&mut self) {
-        if let Some(stop) = self.stop.take() {
+        if let Some(stop) = self.stop_sender.take() {
             let _ = stop.send(());
         }
     }
@@ -193,8 +194,11 @@ impl Rig {
     /// Stops the server, and returns its data directory.
     pub async fn stop(mut self) -> TempDir {
         self.request_stop();
-        let ended = tokio::time::timeout(TEST_TIMEOUT, self.running).await;
-        ended.expect("the server stops in time").expect("no panic").expect("a clean shutdown");
+        let join_result = tokio::time::timeout(TEST_TIMEOUT, self.server_task).await;
+        join_result
+            .expect("the server stops in time")
+            .expect("no panic")
+            .expect("a clean shutdown");
         self.dir
     }
 }
@@ -319,7 +323,7 @@ pub fn create_family_request(number: u8) -> v1::CreateFamilyRequest {
 }
 
 /// Extracts the refusal from a rotation response. Panics on any other outcome.
-pub fn refused(response: v1::RotateResponse) -> v1::Refusal {
+pub fn expect_refusal(response: v1::RotateResponse) -> v1::Refusal {
     match response.outcome {
         Some(v1::rotate_response::Outcome::Refusal(refusal)) => refusal,
         other => panic!("not refused: {other:?}"),
@@ -327,7 +331,7 @@ pub fn refused(response: v1::RotateResponse) -> v1::Refusal {
 }
 
 /// Extracts the issued token from a rotation response. Panics on any other outcome.
-pub fn rotated(response: v1::RotateResponse) -> v1::IssuedToken {
+pub fn expect_rotated(response: v1::RotateResponse) -> v1::IssuedToken {
     match response.outcome {
         Some(v1::rotate_response::Outcome::Rotated(token)) => token,
         other => panic!("not rotated: {other:?}"),

@@ -62,8 +62,8 @@ pub async fn call_ok(rig: &Rig, path: &str, body: Value) -> Value {
 async fn sign_in_and_out(rig: &Rig, session: &str) {
     let session = json!({ "tenant": "acme", "session": session, "subject": "alice" });
     call_ok(rig, "/v1/SessionService/CreateSession", session.clone()).await;
-    let ended = json!({ "tenant": "acme", "session": session["session"] });
-    call_ok(rig, "/v1/SessionService/EndSession", ended).await;
+    let end_request = json!({ "tenant": "acme", "session": session["session"] });
+    call_ok(rig, "/v1/SessionService/EndSession", end_request).await;
 }
 
 /// Decodes the header (`index` 0) or the claims (`index` 1) of a JWT, without verifying it.
@@ -205,8 +205,8 @@ async fn create_push_stream(rig: &Rig, url: &str) -> String {
 pub async fn create_and_end_session(rig: &Rig, user: &str, session: &str) {
     let create_request = json!({ "tenant": "acme", "session": session, "subject": user });
     call_ok(rig, "/v1/SessionService/CreateSession", create_request).await;
-    let ended = json!({ "tenant": "acme", "session": session });
-    call_ok(rig, "/v1/SessionService/EndSession", ended).await;
+    let end_request = json!({ "tenant": "acme", "session": session });
+    call_ok(rig, "/v1/SessionService/EndSession", end_request).await;
 }
 
 /// Polls `ListStreams` until the `problem` field of the tenant's only stream satisfies `condition`.
@@ -215,17 +215,17 @@ async fn wait_for_problem(rig: &Rig, condition: impl Fn(&Value) -> bool) -> Valu
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let tenant = json!({ "tenant": "acme" });
-        let all = call_ok(rig, "/admin/v1/SignalService/ListStreams", tenant).await;
-        if condition(&all["streams"][0]["problem"]) {
-            return all["streams"][0]["problem"].clone();
+        let listing = call_ok(rig, "/admin/v1/SignalService/ListStreams", tenant).await;
+        if condition(&listing["streams"][0]["problem"]) {
+            return listing["streams"][0]["problem"].clone();
         }
-        assert!(Instant::now() < deadline, "{all}");
+        assert!(Instant::now() < deadline, "{listing}");
         sleep(Duration::from_millis(50)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_receiver_that_hangs_for_one_user_gets_the_events_of_all_others() {
+async fn hanging_push_for_one_user_does_not_block_events_of_other_users() {
     let rig = start().await;
     let (url, calls) =
         spawn_receiver(|claims| (!claims.to_string().contains("alice")).then_some(202)).await;
@@ -251,9 +251,9 @@ async fn a_receiver_that_hangs_for_one_user_gets_the_events_of_all_others() {
 async fn push_failure_for_one_user_is_reported_and_retried() {
     let rig = start().await;
     let is_repaired = Arc::new(AtomicBool::new(false));
-    let repaired = Arc::clone(&is_repaired);
+    let repaired_flag = Arc::clone(&is_repaired);
     let (url, calls) = spawn_receiver(move |claims| {
-        let fails = claims.to_string().contains("alice") && !repaired.load(Ordering::Acquire);
+        let fails = claims.to_string().contains("alice") && !repaired_flag.load(Ordering::Acquire);
         Some(if fails { 503 } else { 202 })
     })
     .await;
@@ -278,8 +278,8 @@ async fn push_failure_for_one_user_is_reported_and_retried() {
 
     // Repair the receiver. Saving the stream unchanged makes the node retry at once.
     is_repaired.store(true, Ordering::Release);
-    let again = json!({ "stream": { "tenant": "acme", "id": id } });
-    call_ok(&rig, "/admin/v1/SignalService/SetStream", again).await;
+    let retry_request = json!({ "stream": { "tenant": "acme", "id": id } });
+    call_ok(&rig, "/admin/v1/SignalService/SetStream", retry_request).await;
     wait_for_calls(&calls, |calls| {
         calls.iter().any(|call| call.is_accepted() && call.session() == "a1")
     })
@@ -297,11 +297,11 @@ async fn one_refused_event_of_a_hundred_does_not_block_the_rest() {
     create_push_stream(&rig, &url).await;
 
     let sessions: Vec<_> = (0..100).map(|number| format!("s{number}")).collect();
-    let create_request = sessions.iter().map(|session| {
+    let create_calls = sessions.iter().map(|session| {
         let create_request = json!({ "tenant": "acme", "session": session, "subject": "alice" });
         call_ok(&rig, "/v1/SessionService/CreateSession", create_request)
     });
-    futures::future::join_all(create_request).await;
+    futures::future::join_all(create_calls).await;
 
     // Cause 100 events: 99 for alice and one for bob. The receiver refuses only `s7`.
     let revocation = json!({ "tenant": "acme", "subject": "alice", "exceptSessions": ["s99"] });
@@ -315,11 +315,11 @@ async fn one_refused_event_of_a_hundred_does_not_block_the_rest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
-    type Refuses = fn(&str) -> bool;
+    type RefusalRule = fn(&str) -> bool;
     let rig = start().await;
     let is_repaired = Arc::new(AtomicBool::new(false));
     // For each receiver: its name, response delay, refusal status, and which events it refuses.
-    let kinds: [(&str, u64, u16, Refuses); 5] = [
+    let receiver_specs: [(&str, u64, u16, RefusalRule); 5] = [
         ("good", 0, 202, |_| false),
         ("fails for one user", 0, 500, |claims| claims.contains("\"user7\"")),
         ("refuses one of a hundred", 0, 400, |claims| claims.contains("\"s50\"")),
@@ -327,47 +327,47 @@ async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
         ("down", 0, 503, |_| true),
     ];
     let mut receivers = Vec::new();
-    for (name, delay_ms, status, refuses) in kinds {
-        let repaired = Arc::clone(&is_repaired);
+    for (name, delay_ms, status, refuses) in receiver_specs {
+        let repaired_flag = Arc::clone(&is_repaired);
         let respond = move |claims: &Value| {
-            let is_refused = !repaired.load(Ordering::Acquire) && refuses(&claims.to_string());
+            let is_refused = !repaired_flag.load(Ordering::Acquire) && refuses(&claims.to_string());
             Some(if is_refused { status } else { 202 })
         };
         let (url, calls) = spawn_slow_receiver(Duration::from_millis(delay_ms), respond).await;
         receivers.push((name, create_push_stream(&rig, &url).await, calls));
     }
 
-    let mut ended = Vec::new();
+    let mut logouts = Vec::new();
     for number in 0..100 {
         let user = format!("user{}", number % 20);
         let session = format!("s{number}");
         create_and_end_session(&rig, &user, &session).await;
-        ended.push((session, Instant::now()));
+        logouts.push((session, Instant::now()));
         sleep(Duration::from_millis(20)).await;
     }
 
     // Check the first three receivers. Only the events that a receiver refuses may take longer than
     // a second: none, the five of `user7`, and `s50`.
     sleep(Duration::from_secs(1)).await;
-    for ((name, _, calls), missing) in receivers.iter().zip([0, 5, 1]) {
+    for ((name, _, calls), expected_late_count) in receivers.iter().zip([0, 5, 1]) {
         let calls = calls.lock().expect("not poisoned").clone();
-        let mut late = Vec::new();
-        for (session, ended_at) in &ended {
+        let mut late_sessions = Vec::new();
+        for (session, ended_at) in &logouts {
             let first = calls.iter().find(|call| call.is_accepted() && call.session() == session);
             if first.is_none_or(|call| call.received_at > *ended_at + Duration::from_secs(1)) {
-                late.push(session);
+                late_sessions.push(session);
             }
         }
-        assert_eq!(late.len(), missing, "{name}: {late:?}");
+        assert_eq!(late_sessions.len(), expected_late_count, "{name}: {late_sessions:?}");
     }
 
     // Once the receivers stop refusing, all five must get every event.
     is_repaired.store(true, Ordering::Release);
     for (name, id, calls) in &receivers {
-        let again = json!({ "stream": { "tenant": "acme", "id": id } });
-        call_ok(&rig, "/admin/v1/SignalService/SetStream", again).await;
+        let retry_request = json!({ "stream": { "tenant": "acme", "id": id } });
+        call_ok(&rig, "/admin/v1/SignalService/SetStream", retry_request).await;
         let deadline = Instant::now() + 2 * TEST_TIMEOUT;
-        while accepted_sessions(&calls.lock().expect("not poisoned")).len() < ended.len() {
+        while accepted_sessions(&calls.lock().expect("not poisoned")).len() < logouts.len() {
             assert!(Instant::now() < deadline, "receiver `{name}` is missing events");
             sleep(Duration::from_millis(50)).await;
         }
@@ -379,11 +379,11 @@ async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
 async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
     let dir = tempfile::tempdir().expect("a directory");
     let clock_dir = tempfile::tempdir().expect("a directory");
-    let offset = clock_dir.path().join("offset");
-    let with_clock = |dir: &TempDir| {
+    let clock_offset_file = clock_dir.path().join("offset");
+    let config_with_clock_offset = |dir: &TempDir| {
         let mut config = config(dir.path());
         config.receiver_hosts = vec!["127.0.0.1:*".to_owned()];
-        config.chaos_clock_offset_file = offset.clone();
+        config.chaos_clock_offset_file = clock_offset_file.clone();
         config
     };
 
@@ -393,7 +393,7 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
         spawn_receiver(move |_| Some(if up.load(Ordering::Acquire) { 202 } else { 503 })).await;
 
     // Four users log out while the receiver is down.
-    let config = with_clock(&dir);
+    let config = config_with_clock_offset(&dir);
     let rig = start_in(dir, config).await;
     create_push_stream(&rig, &url).await;
     for user in ["alice", "bob", "carol", "dave"] {
@@ -405,9 +405,9 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
     // Restart the node with its clock an hour ahead, and bring the receiver up.
     let dir = rig.stop().await;
     #[allow(clippy::disallowed_methods, reason = "this file sets the test's clock offset")]
-    std::fs::write(&offset, "3600000").expect("the clock offset is written");
+    std::fs::write(&clock_offset_file, "3600000").expect("the clock offset is written");
     is_up.store(true, Ordering::Release);
-    let config = with_clock(&dir);
+    let config = config_with_clock_offset(&dir);
     let rig = Rig::start_with(dir, config).await;
 
     wait_for_calls(&calls, |calls| accepted_sessions(calls).len() == 4).await;
@@ -417,8 +417,9 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
     assert_eq!(users, ["alice", "bob", "carol", "dave"], "all events arrive in order");
 
     // Each event was signed (`iat`) about an hour after it happened (`toe`).
-    let late = |claims: &Value| claims["iat"].as_u64() > claims["toe"].as_u64().map(|s| s + 3_500);
-    assert!(accepted.iter().all(|call| late(&call.claims)), "{accepted:?}");
+    let is_signed_late =
+        |claims: &Value| claims["iat"].as_u64() > claims["toe"].as_u64().map(|s| s + 3_500);
+    assert!(accepted.iter().all(|call| is_signed_late(&call.claims)), "{accepted:?}");
     rig.stop().await;
 }
 
@@ -426,11 +427,11 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
 async fn wait_for_call_count(received: &Mutex<Vec<String>>, times: usize) -> Vec<String> {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let so_far = received.lock().expect("not poisoned").clone();
-        if so_far.len() >= times {
-            return so_far;
+        let calls = received.lock().expect("not poisoned").clone();
+        if calls.len() >= times {
+            return calls;
         }
-        assert!(Instant::now() < deadline, "{so_far:?}");
+        assert!(Instant::now() < deadline, "{calls:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -459,31 +460,31 @@ async fn create_stream(rig: &Rig, request: Value) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receiver_finds_the_transmitter_by_its_issuer() {
     let rig = start().await;
-    let found = get(rig.addr, "/.well-known/ssf-configuration/acme").await.json();
-    assert_eq!((&found["issuer"], &found["spec_version"]), (&json!(ISSUER), &json!("1_0")));
-    assert_eq!(found["configuration_endpoint"], "https://jeton.example/t/acme/ssf/stream");
+    let metadata = get(rig.addr, "/.well-known/ssf-configuration/acme").await.json();
+    assert_eq!((&metadata["issuer"], &metadata["spec_version"]), (&json!(ISSUER), &json!("1_0")));
+    assert_eq!(metadata["configuration_endpoint"], "https://jeton.example/t/acme/ssf/stream");
     assert_eq!(get(rig.addr, "/.well-known/ssf-configuration").await.status, 404);
 
     let keys = get(rig.addr, "/t/acme/jwks.json").await;
     assert_eq!(keys.header("access-control-allow-origin"), Some("*"));
-    let first = keys.json()["keys"][0]["kid"].clone();
+    let first_key_id = keys.json()["keys"][0]["kid"].clone();
 
-    let next = json!({ "tenant": "acme", "newKey": true });
-    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", next).await;
+    let key_rotation = json!({ "tenant": "acme", "newKey": true });
+    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", key_rotation).await;
     let keys = get(rig.addr, "/t/acme/jwks.json").await.json();
     let kids: Vec<_> =
         keys["keys"].as_array().expect("keys").iter().map(|key| &key["kid"]).collect();
-    assert_eq!((kids.len(), kids[0]), (2, &first), "the new key is published in advance");
+    assert_eq!((kids.len(), kids[0]), (2, &first_key_id), "the new key is published in advance");
     assert!(!keys.to_string().contains("\"d\""), "the JWKS must not contain a private key");
     assert_eq!(get(rig.addr, "/t/other/jwks.json").await.status, 404);
 
     // An issuer URL may end with a slash, and clients compare it verbatim.
-    let slash = format!("{ISSUER}/");
-    let renamed = json!({ "tenant": "acme", "url": slash });
-    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", renamed).await;
-    let found = get(rig.addr, "/.well-known/ssf-configuration/acme").await.json();
-    assert_eq!(found["issuer"], slash);
-    assert_eq!(found["configuration_endpoint"], "https://jeton.example/t/acme/ssf/stream");
+    let url_with_slash = format!("{ISSUER}/");
+    let rename_request = json!({ "tenant": "acme", "url": url_with_slash });
+    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", rename_request).await;
+    let metadata = get(rig.addr, "/.well-known/ssf-configuration/acme").await.json();
+    assert_eq!(metadata["issuer"], url_with_slash);
+    assert_eq!(metadata["configuration_endpoint"], "https://jeton.example/t/acme/ssf/stream");
     rig.stop().await;
 }
 
@@ -495,7 +496,7 @@ async fn events_and_status_lists_are_signed_with_the_active_key() {
     call_ok(&rig, "/v1/RevocationService/TrackAccessToken", track).await;
 
     // Returns the ids of the keys that sign a new event and the status list.
-    let signed_by = async || {
+    let signing_key_ids = async || {
         let verify = json!({ "stream_id": id });
         assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
         let poll =
@@ -509,15 +510,15 @@ async fn events_and_status_lists_are_signed_with_the_active_key() {
             .map(|token| decode_jwt_part(token, 0)["kid"].as_str().expect("a key id").to_owned())
     };
 
-    let first = published_key_ids(&rig).await;
-    assert_eq!(signed_by().await, [&*first[0], &*first[0]]);
+    let initial_keys = published_key_ids(&rig).await;
+    assert_eq!(signing_key_ids().await, [&*initial_keys[0], &*initial_keys[0]]);
 
     // Rotate the key without a publication delay, so that the new key signs at once.
-    let next = json!({ "tenant": "acme", "newKey": true, "publishAheadMs": "0" });
-    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", next).await;
-    let both = published_key_ids(&rig).await;
-    assert_eq!((both.len(), &both[0]), (2, &first[0]));
-    assert_eq!(signed_by().await, [&*both[1], &*both[1]]);
+    let key_rotation = json!({ "tenant": "acme", "newKey": true, "publishAheadMs": "0" });
+    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", key_rotation).await;
+    let rotated_keys = published_key_ids(&rig).await;
+    assert_eq!((rotated_keys.len(), &rotated_keys[0]), (2, &initial_keys[0]));
+    assert_eq!(signing_key_ids().await, [&*rotated_keys[1], &*rotated_keys[1]]);
 
     // Replace the issuer, as an operator would after its key was lost or stolen. The tenant must
     // then serve nothing that is signed with an old key.
@@ -528,13 +529,13 @@ async fn events_and_status_lists_are_signed_with_the_active_key() {
     let new_issuer =
         json!({ "tenant": "acme", "url": ISSUER, "endpoints": "https://jeton.example" });
     call_ok(&rig, "/admin/v1/SignalService/SetIssuer", new_issuer).await;
-    let last = published_key_ids(&rig).await;
-    assert!(last.len() == 1 && !both.contains(&last[0]));
-    assert_eq!(signed_by().await, [&*last[0], &*last[0]]);
+    let replacement_keys = published_key_ids(&rig).await;
+    assert!(replacement_keys.len() == 1 && !rotated_keys.contains(&replacement_keys[0]));
+    assert_eq!(signing_key_ids().await, [&*replacement_keys[0], &*replacement_keys[0]]);
 
     // A key id may only be given together with a private key.
-    let named = json!({ "tenant": "acme", "keyId": "2027" });
-    let response = call(rig.addr, "/admin/v1/SignalService/SetIssuer", &named).await;
+    let key_id_request = json!({ "tenant": "acme", "keyId": "2027" });
+    let response = call(rig.addr, "/admin/v1/SignalService/SetIssuer", &key_id_request).await;
     assert!(response.status == 400 && response.body.contains("privateKey"), "{response:?}");
     rig.stop().await;
 }
@@ -583,9 +584,9 @@ async fn refused_event_does_not_block_later_events() {
         let session = claims["sub_id"]["session"]["id"].as_str().expect("a session").to_owned();
         (call[..3].to_owned(), session)
     });
-    let want = [("422", "one"), ("202", "two"), ("202", "one")];
+    let expected = [("422", "one"), ("202", "two"), ("202", "one")];
     assert!(
-        attempts.eq(want.map(|(status, session)| (status.to_owned(), session.to_owned()))),
+        attempts.eq(expected.map(|(status, session)| (status.to_owned(), session.to_owned()))),
         "{calls:?}"
     );
     rig.stop().await;
@@ -638,7 +639,7 @@ async fn suspending_one_login_does_not_send_account_disabled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocations_of_a_device_and_of_everybody_send_logouts() {
+async fn revoking_a_device_or_all_users_sends_back_channel_logouts() {
     let rig = start().await;
     let (url, received) = spawn_scripted_receiver(|_| (200, "")).await;
     let stream = json!({ "tenant": "acme", "id": "web", "logoutUrl": url });
@@ -665,7 +666,7 @@ async fn revocations_of_a_device_and_of_everybody_send_logouts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_logout_that_failed_is_sent_again_after_the_others() {
+async fn failed_logout_is_retried_after_later_logouts() {
     let rig = start().await;
     let sid = |body: &str| {
         claims(body.strip_prefix("logout_token=").expect("a form"))["sid"]
@@ -685,8 +686,8 @@ async fn a_logout_that_failed_is_sent_again_after_the_others() {
         call_ok(&rig, "/v1/SessionService/TouchSession", touch).await;
     }
     for session in ["one", "two"] {
-        let ended = json!({ "tenant": "acme", "session": session });
-        call_ok(&rig, "/v1/SessionService/EndSession", ended).await;
+        let end_request = json!({ "tenant": "acme", "session": session });
+        call_ok(&rig, "/v1/SessionService/EndSession", end_request).await;
     }
 
     let calls = wait_for_call_count(&received, 3).await;
@@ -695,8 +696,8 @@ async fn a_logout_that_failed_is_sent_again_after_the_others() {
         (status.to_owned(), sid(body.trim()).expect("a session"))
     };
     let attempts: Vec<_> = calls.iter().map(attempt).collect();
-    let want = [("400", "one"), ("200", "two"), ("200", "one")];
-    assert_eq!(attempts, want.map(|(status, sid)| (status.to_owned(), sid.to_owned())));
+    let expected = [("400", "one"), ("200", "two"), ("200", "one")];
+    assert_eq!(attempts, expected.map(|(status, sid)| (status.to_owned(), sid.to_owned())));
 
     // Clients reject a `jti` that they have seen, so the retry needs a new one.
     let claims_at = |nth: usize| {
@@ -739,18 +740,21 @@ async fn streams_can_be_created_updated_and_deleted() {
     assert_eq!(stream_config["delivery"]["endpoint_url"], poll_url);
 
     // PATCH changes only the given fields. An unknown event type is not delivered.
-    let wanted = "https://schemas.openid.net/secevent/caep/event-type/credential-change";
-    let change = json!({ "stream_id": id, "events_requested": [wanted, "https://unknown"] });
+    let event_type = "https://schemas.openid.net/secevent/caep/event-type/credential-change";
+    let change = json!({ "stream_id": id, "events_requested": [event_type, "https://unknown"] });
     let changed = send_json(&rig, "PATCH", STREAM_PATH, &change).await.json();
     assert_eq!(
         (&changed["events_delivered"], &changed["description"]),
-        (&json!([wanted]), &json!("mail"))
+        (&json!([event_type]), &json!("mail"))
     );
 
     // PUT resets the omitted fields to their defaults.
     let replaced = send_json(&rig, "PUT", STREAM_PATH, &json!({ "stream_id": id })).await.json();
-    let all = &replaced["events_supported"];
-    assert_eq!((&replaced["events_requested"], &replaced["description"]), (all, &Value::Null));
+    let supported_events = &replaced["events_supported"];
+    assert_eq!(
+        (&replaced["events_requested"], &replaced["description"]),
+        (supported_events, &Value::Null)
+    );
 
     // Invalid requests get the right status.
     for (method, path, body, status) in [
@@ -769,13 +773,13 @@ async fn streams_can_be_created_updated_and_deleted() {
     }
 
     // The error message names the invalid field.
-    let elsewhere = json!({ "delivery": { "endpoint_url": "https://rp.example/" } });
-    let status = "/t/acme/ssf/status";
+    let without_method = json!({ "delivery": { "endpoint_url": "https://rp.example/" } });
+    let status_path = "/t/acme/ssf/status";
     for (path, body, message) in [
-        (STREAM_PATH, elsewhere, "delivery.method: is missing"),
+        (STREAM_PATH, without_method, "delivery.method: is missing"),
         (STREAM_PATH, json!({ "events_requested": "all" }), "events_requested: is not a sequence"),
-        (status, json!({ "stream_id": id }), "status: is missing"),
-        (status, json!(7), "body: is not a JSON object"),
+        (status_path, json!({ "stream_id": id }), "status: is missing"),
+        (status_path, json!(7), "body: is not a JSON object"),
     ] {
         let response = send_json(&rig, "POST", path, &body).await;
         assert!(response.status == 400 && response.body.contains(message), "{body}: {response:?}");
@@ -787,8 +791,11 @@ async fn streams_can_be_created_updated_and_deleted() {
     let refused = send_json(&rig, "POST", STREAM_PATH, &push("http://127.0.0.2/")).await;
     assert!(refused.status == 400 && refused.body.contains("receiver_hosts"), "{refused:?}");
     for url in ["http://rp.example/events", "HTTP://rp.example/events"] {
-        let bare = send_json(&rig, "POST", STREAM_PATH, &push(url)).await;
-        assert!(bare.status == 400 && bare.body.contains("without TLS"), "{bare:?}");
+        let plain_http_response = send_json(&rig, "POST", STREAM_PATH, &push(url)).await;
+        assert!(
+            plain_http_response.status == 400 && plain_http_response.body.contains("without TLS"),
+            "{plain_http_response:?}"
+        );
     }
     create_stream(&rig, push("https://rp.example/events")).await;
     assert_eq!(
@@ -812,7 +819,7 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
     let path = "/admin/v1/SignalService/SetStream";
 
     // Builds a `SetStream` request that sets the given fields of the stream `siem`.
-    let set = |stream: Value| {
+    let build_request = |stream: Value| {
         let mut request = json!({ "tenant": "acme", "id": "siem" });
         request
             .as_object_mut()
@@ -829,13 +836,13 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
         (json!({ "poll": true, "events": ["https://unknown.example/event"] }), "stream.events"),
         (json!({ "poll": true, "owner": "nobody" }), "stream.owner"),
     ] {
-        let response = call(rig.addr, path, &set(stream)).await;
+        let response = call(rig.addr, path, &build_request(stream)).await;
         assert!(response.status == 400 && response.body.contains(field), "{field}: {response:?}");
     }
 
-    let created = json!({ "pushUrl": "https://rp.example/", "audience": "https://rp.example",
+    let new_stream = json!({ "pushUrl": "https://rp.example/", "audience": "https://rp.example",
                        "events": ["session-revoked"] });
-    let created = call_ok(&rig, path, set(created)).await["stream"].clone();
+    let created = call_ok(&rig, path, build_request(new_stream)).await["stream"].clone();
     let event = "https://schemas.openid.net/secevent/caep/event-type/session-revoked";
     assert_eq!(
         (&created["events"], &created["status"]),
@@ -843,14 +850,15 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
     );
 
     // Pausing the stream leaves its other fields unchanged.
-    let paused = call_ok(&rig, path, set(json!({ "status": "STREAM_STATUS_PAUSED" }))).await;
+    let paused =
+        call_ok(&rig, path, build_request(json!({ "status": "STREAM_STATUS_PAUSED" }))).await;
     let paused = paused["stream"].clone();
     for field in ["pushUrl", "audience", "events"] {
         assert_eq!(paused[field], created[field], "{field} must not change");
     }
 
     // An authorization header ("Bearer one") is valid for a push stream, but not for a logout URL.
-    let mut request = set(json!({}));
+    let mut request = build_request(json!({}));
     request["authorization"] = "QmVhcmVyIG9uZQ==".into();
     call_ok(&rig, path, request.clone()).await;
     let logout = json!({ "tenant": "acme", "id": "web", "logoutUrl": "https://rp.example/" });
@@ -860,9 +868,13 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
 
     // The filter `all` is reported as an empty list. The stream stays paused, so it falls behind.
     sign_in_and_out(&rig, "one").await;
-    let all = call_ok(&rig, path, set(json!({ "events": ["all"] }))).await["stream"].clone();
-    assert_eq!((&all["events"], &all["status"]), (&json!([]), &paused["status"]));
-    assert!(all["behindSinceUnixMs"].is_string(), "not behind: {all}");
+    let unfiltered_stream =
+        call_ok(&rig, path, build_request(json!({ "events": ["all"] }))).await["stream"].clone();
+    assert_eq!(
+        (&unfiltered_stream["events"], &unfiltered_stream["status"]),
+        (&json!([]), &paused["status"])
+    );
+    assert!(unfiltered_stream["behindSinceUnixMs"].is_string(), "not behind: {unfiltered_stream}");
 
     let removal = json!({ "tenant": "acme", "id": "none" });
     let response = call(rig.addr, "/admin/v1/SignalService/RemoveStream", &removal).await;
@@ -874,40 +886,46 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_come_in_order_until_they_are_acknowledged() {
+async fn polled_events_are_returned_in_order_until_acknowledged() {
     let rig = start().await;
     let id = create_stream(&rig, json!({})).await;
     for session in ["one", "two", "three"] {
         sign_in_and_out(&rig, session).await;
     }
 
-    let (first, more) = poll(&rig, &id, json!({ "maxEvents": 2 })).await;
-    let sessions: Vec<_> = first.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
-    assert!(sessions == ["one", "two"] && more, "{first:?}");
+    let (first_batch, has_more) = poll(&rig, &id, json!({ "maxEvents": 2 })).await;
+    let sessions: Vec<_> =
+        first_batch.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
+    assert!(sessions == ["one", "two"] && has_more, "{first_batch:?}");
 
     // Acknowledge only the second event. The first event must be sent again.
-    let jtis: Vec<_> = first.keys().cloned().collect();
-    let (again, more) = poll(&rig, &id, json!({ "ack": [jtis[1]] })).await;
-    let sessions: Vec<_> = again.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
-    assert!(sessions == ["one", "three"] && !more, "{again:?}");
+    let jtis: Vec<_> = first_batch.keys().cloned().collect();
+    let (second_batch, has_more) = poll(&rig, &id, json!({ "ack": [jtis[1]] })).await;
+    let sessions: Vec<_> =
+        second_batch.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
+    assert!(sessions == ["one", "three"] && !has_more, "{second_batch:?}");
 
     // The resent event is signed again, so its `iat` may differ.
-    let mut resent = again[&jtis[0]].clone();
-    resent["iat"] = first[&jtis[0]]["iat"].clone();
-    assert_eq!(resent, first[&jtis[0]], "the same jti means the same event");
+    let mut resent = second_batch[&jtis[0]].clone();
+    resent["iat"] = first_batch[&jtis[0]]["iat"].clone();
+    assert_eq!(resent, first_batch[&jtis[0]], "the same jti means the same event");
 
     // Report an error for the first event, and acknowledge the third.
     let errors = json!({ &jtis[0]: { "err": "invalid_key", "description": "odd" } });
-    let ack: Vec<_> = again.keys().skip(1).collect();
-    let (rest, _) = poll(&rig, &id, json!({ "ack": ack, "setErrs": errors })).await;
-    assert_eq!(rest.len(), 0, "resent without a backoff: {rest:?}");
+    let ack: Vec<_> = second_batch.keys().skip(1).collect();
+    let (remaining_events, _) = poll(&rig, &id, json!({ "ack": ack, "setErrs": errors })).await;
+    assert_eq!(remaining_events.len(), 0, "resent without a backoff: {remaining_events:?}");
     let problem = wait_for_problem(&rig, |problem| problem["refused"] == 1).await;
     assert_eq!((&problem["reason"], &problem["jti"]), (&json!("invalid_key odd"), &json!(jtis[0])));
 
     // A long poll returns the refused event when its backoff has passed.
     let long_poll = json!({ "returnImmediately": false });
-    let (again, _) = poll(&rig, &id, long_poll).await;
-    assert_eq!(again.keys().collect::<Vec<_>>(), [&jtis[0]], "the refused event is resent");
+    let (retried_events, _) = poll(&rig, &id, long_poll).await;
+    assert_eq!(
+        retried_events.keys().collect::<Vec<_>>(),
+        [&jtis[0]],
+        "the refused event is resent"
+    );
     poll(&rig, &id, json!({ "ack": [jtis[0]] })).await;
     wait_for_problem(&rig, Value::is_null).await;
 
@@ -915,15 +933,15 @@ async fn events_come_in_order_until_they_are_acknowledged() {
     let verify = json!({ "stream_id": id, "state": "so" });
     assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
     let (events, _) = poll(&rig, &id, json!({})).await;
-    let verified = events.values().next().expect("one event");
-    assert_eq!(verified["sub_id"], json!({ "format": "opaque", "id": id }));
+    let verification_event = events.values().next().expect("one event");
+    assert_eq!(verification_event["sub_id"], json!({ "format": "opaque", "id": id }));
     let event = "https://schemas.openid.net/secevent/ssf/event-type/verification";
-    assert_eq!(verified["events"][event]["state"], "so");
+    assert_eq!(verification_event["events"][event]["state"], "so");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_are_acknowledged_in_any_order_and_without_a_request_for_more() {
+async fn events_can_be_acknowledged_in_any_order_without_fetching_more() {
     let rig = start().await;
     let id = create_stream(&rig, json!({})).await;
     for session in 0..12 {
@@ -934,8 +952,9 @@ async fn events_are_acknowledged_in_any_order_and_without_a_request_for_more() {
     let jtis: Vec<_> = events.keys().cloned().collect();
 
     // Acknowledge the last four events. `maxEvents: 0` fetches no events.
-    let (none, more) = poll(&rig, &id, json!({ "ack": jtis[8..], "maxEvents": 0 })).await;
-    assert!(none.is_empty() && more);
+    let (empty_batch, has_more) =
+        poll(&rig, &id, json!({ "ack": jtis[8..], "maxEvents": 0 })).await;
+    assert!(empty_batch.is_empty() && has_more);
 
     // Invalid ids in `ack` are ignored.
     let (rest, _) = poll(&rig, &id, json!({ "ack": ["nonsense", "1.2.3", ""] })).await;
@@ -946,7 +965,7 @@ async fn events_are_acknowledged_in_any_order_and_without_a_request_for_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cutoff_with_exceptions_sends_one_event_for_each_session_that_it_ended() {
+async fn cutoff_with_exceptions_sends_one_event_per_revoked_session() {
     let rig = start().await;
     let id = create_stream(&rig, json!({})).await;
     for session in ["desk", "phone"] {
@@ -961,8 +980,9 @@ async fn a_cutoff_with_exceptions_sends_one_event_for_each_session_that_it_ended
     }
 
     let (events, _) = poll(&rig, &id, json!({})).await;
-    let ended: Vec<_> = events.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
-    assert_eq!(ended, ["phone"], "{events:?}");
+    let revoked_sessions: Vec<_> =
+        events.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
+    assert_eq!(revoked_sessions, ["phone"], "{events:?}");
     rig.stop().await;
 }
 
@@ -970,7 +990,8 @@ async fn a_cutoff_with_exceptions_sends_one_event_for_each_session_that_it_ended
 async fn long_poll_waits_for_events_and_paused_stream_retains_them() {
     let rig = start().await;
     let id = create_stream(&rig, json!({})).await;
-    let set = |status: &str| json!({ "stream_id": id, "status": status, "reason": "moving" });
+    let status_request =
+        |status: &str| json!({ "stream_id": id, "status": status, "reason": "moving" });
 
     let long_poll = json!({ "returnImmediately": false });
     let (events, ()) = tokio::join!(poll(&rig, &id, long_poll), async {
@@ -981,20 +1002,21 @@ async fn long_poll_waits_for_events_and_paused_stream_retains_them() {
     poll(&rig, &id, json!({ "ack": ack })).await;
 
     // A paused stream retains its events until it is enabled again.
-    let paused = send_json(&rig, "POST", "/t/acme/ssf/status", &set("paused")).await.json();
+    let paused =
+        send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("paused")).await.json();
     assert_eq!((&paused["status"], &paused["reason"]), (&json!("paused"), &json!("moving")));
     sign_in_and_out(&rig, "two").await;
     assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0);
-    send_json(&rig, "POST", "/t/acme/ssf/status", &set("enabled")).await;
+    send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("enabled")).await;
     let (events, _) = poll(&rig, &id, json!({})).await;
     assert_eq!(events.len(), 1, "the paused stream lost the event: {events:?}");
 
     // A disabled stream drops its events.
-    send_json(&rig, "POST", "/t/acme/ssf/status", &set("disabled")).await;
+    send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("disabled")).await;
     let verify = json!({ "stream_id": id });
     assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
     sign_in_and_out(&rig, "three").await;
-    send_json(&rig, "POST", "/t/acme/ssf/status", &set("enabled")).await;
+    send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("enabled")).await;
     assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0, "the events were dropped");
 
     // When an operator changes the stream's status, the receiver gets a `stream-updated` event.
@@ -1019,8 +1041,8 @@ async fn erasure_removes_the_subject_from_an_event_but_keeps_its_jti() {
     let erase = json!({ "tenant": "acme", "subject": "alice" });
     let mut erased = call_ok(&rig, "/v1/SubjectService/EraseSubject", erase.clone()).await;
     while let Some(next) = erased["nextPageToken"].as_str().filter(|next| !next.is_empty()) {
-        let again = json!({ "tenant": "acme", "subject": "alice", "pageToken": next });
-        erased = call_ok(&rig, "/v1/SubjectService/EraseSubject", again).await;
+        let next_page_request = json!({ "tenant": "acme", "subject": "alice", "pageToken": next });
+        erased = call_ok(&rig, "/v1/SubjectService/EraseSubject", next_page_request).await;
     }
 
     let (after, _) = poll(&rig, &id, json!({ "maxEvents": 1 })).await;
@@ -1068,15 +1090,19 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
     assert_eq!(call(rig.addr, path, &empty_claims).await.status, 400, "claims are required");
 
     // The list's `ttl` (40 s) and the HTTP cache time (20 s) add up to one minute.
-    let list = "/t/acme/status-lists/0";
-    let first = get(rig.addr, list).await;
-    assert_eq!(first.header("content-type"), Some("application/statuslist+jwt"));
-    assert_eq!(first.header("cache-control"), Some("public, max-age=20"), "HTTP cache time");
-    let before = claims(&first.body);
+    let list_path = "/t/acme/status-lists/0";
+    let list_response = get(rig.addr, list_path).await;
+    assert_eq!(list_response.header("content-type"), Some("application/statuslist+jwt"));
+    assert_eq!(
+        list_response.header("cache-control"),
+        Some("public, max-age=20"),
+        "HTTP cache time"
+    );
+    let before = claims(&list_response.body);
     assert_eq!((&before["sub"], &before["ttl"]), (&slot["uri"], &json!(40)));
 
     // Decompresses a status list, and returns the bits of alice's and bob's tokens.
-    let denied = |claims: &Value| {
+    let revocation_bits = |claims: &Value| {
         let packed = claims["status_list"]["lst"].as_str().expect("a list");
         let packed = URL_SAFE_NO_PAD.decode(packed).expect("base64");
         let mut bits = Vec::new();
@@ -1086,29 +1112,35 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
             bits[index / 8] & (1 << (index % 8)) != 0
         })
     };
-    assert_eq!(denied(&before), [false, false]);
+    assert_eq!(revocation_bits(&before), [false, false]);
 
     // The gzip form is sent in full, even with the ETag of the uncompressed form.
-    let tag = first.header("etag").expect("a tag").to_owned();
-    let packed = [("Accept-Encoding", "br, gzip;q=0.5"), ("If-None-Match", tag.as_str())];
-    let packed = web::head(rig.addr, "GET", list, &packed).await;
-    assert!(packed.contains("content-encoding: gzip") && packed.contains("vary: accept-encoding"));
+    let etag = list_response.header("etag").expect("a tag").to_owned();
+    let gzip_headers = [("Accept-Encoding", "br, gzip;q=0.5"), ("If-None-Match", etag.as_str())];
+    let gzip_response_head = web::head(rig.addr, "GET", list_path, &gzip_headers).await;
+    assert!(
+        gzip_response_head.contains("content-encoding: gzip")
+            && gzip_response_head.contains("vary: accept-encoding")
+    );
 
     // An unchanged list still has the same ETag a second later.
-    let conditional_headers = [("If-None-Match", tag.as_str())];
+    let conditional_headers = [("If-None-Match", etag.as_str())];
     sleep(Duration::from_millis(1_100)).await;
-    assert_eq!(web::request(rig.addr, "GET", list, &conditional_headers, b"").await.status, 304);
+    assert_eq!(
+        web::request(rig.addr, "GET", list_path, &conditional_headers, b"").await.status,
+        304
+    );
 
     let revoke = json!({ "tenant": "acme", "subject": "alice" });
     call_ok(&rig, "/v1/RevocationService/RevokeWhere", revoke).await;
 
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while web::request(rig.addr, "GET", list, &conditional_headers, b"").await.status == 304 {
+    while web::request(rig.addr, "GET", list_path, &conditional_headers, b"").await.status == 304 {
         assert!(Instant::now() < deadline, "the status list was never rebuilt");
         sleep(Duration::from_millis(50)).await;
     }
-    let after = claims(&get(rig.addr, list).await.body);
-    assert_eq!(denied(&after), [true, false], "only alice's token is revoked");
+    let after = claims(&get(rig.addr, list_path).await.body);
+    assert_eq!(revocation_bits(&after), [true, false], "only alice's token is revoked");
 
     for (path, status) in [
         ("/t/acme/status-lists/1", 404),

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::oauth::{
-    API_AUTH, APP_AUTH, INTROSPECT, OPS_AUTH, PHOTOS_AUTH, REVOKE, WEB_AUTH, assert_revocation_ok,
-    assert_token_inactive, error, post, with_clients,
+    API_AUTH, APP_AUTH, INTROSPECT, OPS_AUTH, PHOTOS_AUTH, REVOKE, WEB_AUTH, assert_oauth_error,
+    assert_revocation_ok, assert_token_inactive, post, with_clients,
 };
 use crate::reference_tokens::store_access_token;
 use crate::rig::{Rig, TENANT, config, create_family_request, with_deadline};
@@ -101,19 +101,20 @@ async fn is_active(rig: &Rig, jti: &str, client: &str) -> bool {
     let claims = v1::AccessClaims { jti: jti.into(), client: client.into(), ..Default::default() };
     let tenant = TENANT.to_owned();
     let request = v1::CheckAccessRequest { tenant, tokens: vec![claims], consistency: None };
-    let response = rig.revocations().check_access(with_deadline(request)).await.expect("a response");
+    let response =
+        rig.revocations().check_access(with_deadline(request)).await.expect("a response");
     matches!(response.into_inner().answers[0].verdict, Some(v1::access::Verdict::Active(_)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn signed_token_is_denied_by_jti_and_client() {
-    let old = Signer::new("1", Algorithm::ES256);
-    let new = Signer::new("2", Algorithm::ES384);
-    let (rig, _keys) = start(&[&old, &new]).await;
+async fn revocation_of_a_signed_token_applies_only_to_its_jti_and_client() {
+    let old_signer = Signer::new("1", Algorithm::ES256);
+    let new_signer = Signer::new("2", Algorithm::ES384);
+    let (rig, _keys) = start(&[&old_signer, &new_signer]).await;
 
-    for (signer, jti) in [(&old, "a"), (&new, "b")] {
+    for (signer, jti) in [(&old_signer, "a"), (&new_signer, "b")] {
         let form = format!("token={}", signer.sign(json!({ "jti": jti })));
-        error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
+        assert_oauth_error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
         assert!(is_active(&rig, jti, "web").await, "another client can't revoke the token");
         assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
 
@@ -128,7 +129,8 @@ async fn signed_token_is_denied_by_jti_and_client() {
     }
 
     // The `ops` client may revoke the tokens of any client.
-    let foreign_form = format!("token={}", new.sign(json!({ "jti": "c", "client_id": "app" })));
+    let foreign_form =
+        format!("token={}", new_signer.sign(json!({ "jti": "c", "client_id": "app" })));
     assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &foreign_form).await);
     assert!(!is_active(&rig, "c", "app").await, "`ops` has revoked the token");
     rig.stop().await;
@@ -136,20 +138,24 @@ async fn signed_token_is_denied_by_jti_and_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_not_signed_by_a_tenant_key_revokes_nothing() {
-    let known = Signer::new("1", Algorithm::ES384);
+    let trusted_signer = Signer::new("1", Algorithm::ES384);
     let forger = Signer::new("1", Algorithm::ES384);
-    let unknown = Signer::new("2", Algorithm::ES384);
-    let (rig, _keys) = start(&[&known]).await;
+    let unknown_signer = Signer::new("2", Algorithm::ES384);
+    let (rig, _keys) = start(&[&trusted_signer]).await;
 
     // A known key id with an invalid signature makes an invalid token, which is not an error.
-    let forged = format!("token={}", forger.sign(json!({})));
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &forged).await);
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &forged).await);
+    let forged_form = format!("token={}", forger.sign(json!({})));
+    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &forged_form).await);
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &forged_form).await);
 
     // With an unknown key id, the node can't verify the token.
-    let foreign = format!("token={}", unknown.sign(json!({})));
-    error(&post(&rig, REVOKE, WEB_AUTH, &foreign).await, 400, "unsupported_token_type");
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &foreign).await);
+    let unknown_key_form = format!("token={}", unknown_signer.sign(json!({})));
+    assert_oauth_error(
+        &post(&rig, REVOKE, WEB_AUTH, &unknown_key_form).await,
+        400,
+        "unsupported_token_type",
+    );
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &unknown_key_form).await);
     assert!(is_active(&rig, "7f3a", "web").await, "an unverified token revokes nothing");
 
     // To deny a token until it expires, the node needs a usable `jti`, `client_id` and `exp`.
@@ -161,21 +167,25 @@ async fn token_not_signed_by_a_tenant_key_revokes_nothing() {
         json!({ "exp": 99_999_999_999_u64 }),
         json!({ "jti": "x".repeat(300) }),
     ] {
-        let form = format!("token={}", known.sign(claims.clone()));
+        let form = format!("token={}", trusted_signer.sign(claims.clone()));
         let response = post(&rig, REVOKE, WEB_AUTH, &form).await;
-        error(&response, 400, "unsupported_token_type");
+        assert_oauth_error(&response, 400, "unsupported_token_type");
     }
     assert!(is_active(&rig, "7f3a", "web").await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tenants_whose_server_signs_with_one_key_are_distinguished_by_their_issuer() {
+async fn token_with_a_trusted_key_but_another_issuer_is_refused() {
     let signer = Signer::new("1", Algorithm::ES384);
     let (rig, _keys) = start_with_issuer(&[&signer], Some("https://auth")).await;
     for issuer in [json!("https://auth/other"), json!(null), json!(["https://auth"])] {
         let foreign_form = format!("token={}", signer.sign(json!({ "iss": issuer })));
-        error(&post(&rig, REVOKE, WEB_AUTH, &foreign_form).await, 400, "unsupported_token_type");
+        assert_oauth_error(
+            &post(&rig, REVOKE, WEB_AUTH, &foreign_form).await,
+            400,
+            "unsupported_token_type",
+        );
         assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &foreign_form).await);
     }
     assert!(is_active(&rig, "7f3a", "web").await, "another issuer's token revokes nothing");
@@ -201,7 +211,7 @@ async fn revoking_a_jwt_stored_as_a_reference_token_succeeds_despite_its_claims(
     // `web` revokes the record. Afterwards only the JWT's claims count, so `web` is refused.
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     assert!(is_active(&rig, "7f3a", "app").await, "the jti of `app` is not denied");
-    error(&post(&rig, REVOKE, WEB_AUTH, &form).await, 400, "invalid_grant");
+    assert_oauth_error(&post(&rig, REVOKE, WEB_AUTH, &form).await, 400, "invalid_grant");
     rig.stop().await;
 }
 
@@ -214,8 +224,9 @@ async fn signed_token_is_active_only_while_valid_and_not_revoked() {
     };
 
     let members = introspect(PHOTOS_AUTH, json!({})).await.json();
-    let seen = json!([members["active"], members["sub"], members["scope"], members["token_type"]]);
-    assert_eq!(seen, json!([true, "alice", "read", "Bearer"]), "{members}");
+    let actual =
+        json!([members["active"], members["sub"], members["scope"], members["token_type"]]);
+    assert_eq!(actual, json!([true, "alice", "read", "Bearer"]), "{members}");
     assert_eq!(
         introspect(API_AUTH, json!({ "cnf": { "jkt": "k" } })).await.json()["token_type"],
         "DPoP"

@@ -10,7 +10,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::pipelines::{Pipeline, blocked_read, create};
+use crate::pipelines::{Pipeline, blocked_read, create_family_operation};
 use crate::rig::{Rig, TEST_TIMEOUT, create_family_request, with_deadline};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,8 +22,8 @@ async fn health_check_reports_serving_for_every_service() {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let request = HealthCheckRequest { service: service.to_owned() };
-            let checked = health.check(with_deadline(request)).await.expect("a known service");
-            if checked.into_inner().status() == ServingStatus::Serving {
+            let response = health.check(with_deadline(request)).await.expect("a known service");
+            if response.into_inner().status() == ServingStatus::Serving {
                 break;
             }
             assert!(Instant::now() < deadline, "{service} never served");
@@ -41,15 +41,15 @@ async fn health_check_reports_serving_for_every_service() {
 async fn shutdown_completes_earlier_requests_and_ends_the_stream() {
     let mut rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
-    pipeline.send((1..=100).map(create).collect()).await;
+    pipeline.send((1..=100).map(create_family_operation).collect()).await;
     let responses = pipeline.responses(100).await;
     assert!(responses.values().all(|response| matches!(response, Answer::CreateFamily(_))));
 
     rig.request_stop();
     // The server ends the stream. Requests sent in the meantime are refused, not lost.
-    let ended =
+    let read_to_end =
         timeout(TEST_TIMEOUT, async { while let Ok(Some(_)) = pipeline.message().await {} });
-    ended.await.expect("the stream ends");
+    read_to_end.await.expect("the stream ends");
     rig.stop().await;
 }
 
@@ -62,13 +62,13 @@ async fn draining_server_refuses_new_requests_and_completes_pending_ones() {
     pipeline.send(vec![blocked_read(1_000, 1_500)]).await;
 
     // The response to this write proves that the server has received the read.
-    pipeline.send(vec![create(1)]).await;
+    pipeline.send(vec![create_family_operation(1)]).await;
     pipeline.responses(1).await;
 
     // Send writes until the server has noticed the stop request and refuses one.
     rig.request_stop();
     for tag in 2.. {
-        pipeline.send(vec![create(tag)]).await;
+        pipeline.send(vec![create_family_operation(tag)]).await;
         match pipeline.responses(1).await.remove(&tag) {
             Some(Answer::CreateFamily(_)) => {}
             Some(Answer::Failure(failure)) => {

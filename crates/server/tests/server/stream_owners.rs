@@ -13,7 +13,7 @@ use crate::rig::{Rig, TEST_TIMEOUT, config};
 use crate::signals::{Calls, STREAM_PATH, spawn_receiver, start, wait_for_calls};
 
 /// A stream id in the format that the node generates when a receiver creates a stream itself.
-const RANDOM_ID: &str = "00112233445566778899aabbccddeeff";
+const GENERATED_STREAM_ID: &str = "00112233445566778899aabbccddeeff";
 
 /// A node with access control, an operator, and a receiver `siem` that may create streams.
 struct Fixture {
@@ -71,14 +71,14 @@ impl Fixture {
     }
 
     /// Creates a stream as the receiver `siem`, and returns the stream's id.
-    async fn create(&self, stream: Value) -> String {
+    async fn create_stream_as_siem(&self, stream: Value) -> String {
         let created = send_authorized(&self.rig, &self.siem, "POST", STREAM_PATH, &stream).await;
         created.json()["stream_id"].as_str().expect("a stream").to_owned()
     }
 
     async fn log_out(&self, subject: &str) {
-        let all = json!({ "tenant": "acme", "subject": subject });
-        self.call_as_operator("/v1/RevocationService/RevokeWhere", all).await;
+        let revocation = json!({ "tenant": "acme", "subject": subject });
+        self.call_as_operator("/v1/RevocationService/RevokeWhere", revocation).await;
     }
 
     /// Polls the stream as `siem`, and returns the number of events.
@@ -95,7 +95,7 @@ fn push_delivery(url: &str) -> Value {
 }
 
 /// Builds the entry with which a response reports that the stream `id` has lost its owner.
-fn released(id: &str, disabled: bool) -> Value {
+fn released_stream(id: &str, disabled: bool) -> Value {
     json!({ "tenant": "acme", "id": id, "disabled": disabled })
 }
 
@@ -105,19 +105,21 @@ async fn wait_for_push(calls: &Calls, subject: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_streams_of_a_removed_identity_stop_and_those_of_an_operator_stay() {
+async fn removing_an_identity_disables_its_streams_unless_an_operator_chose_their_url() {
     let fixture = Fixture::new().await;
     let (siem_url, siem_calls) = spawn_receiver(|_| Some(202)).await;
     let (operators_url, operator_calls) = spawn_receiver(|_| Some(202)).await;
 
     // `siem` owns three streams: one that it created, one that the operator configured (`kept`),
     // and one that the operator created and `siem` redirected to its own URL (`moved`).
-    let id = fixture.create(json!({ "delivery": push_delivery(&siem_url) })).await;
+    let id = fixture.create_stream_as_siem(json!({ "delivery": push_delivery(&siem_url) })).await;
     fixture.set_stream(json!({ "id": "kept", "pushUrl": operators_url, "owner": "siem" })).await;
     fixture.set_stream(json!({ "id": "moved", "poll": true, "owner": "siem" })).await;
-    let moved = json!({ "stream_id": "moved", "delivery": push_delivery(&siem_url) });
+    let redirect_request = json!({ "stream_id": "moved", "delivery": push_delivery(&siem_url) });
     assert_eq!(
-        send_authorized(&fixture.rig, &fixture.siem, "PATCH", STREAM_PATH, &moved).await.status,
+        send_authorized(&fixture.rig, &fixture.siem, "PATCH", STREAM_PATH, &redirect_request)
+            .await
+            .status,
         200
     );
 
@@ -126,7 +128,9 @@ async fn the_streams_of_a_removed_identity_stop_and_those_of_an_operator_stay() 
 
     let streams = fixture.remove_siem().await;
     let streams = streams.as_array().expect("streams");
-    for stream in [released(&id, true), released("kept", false), released("moved", true)] {
+    for stream in
+        [released_stream(&id, true), released_stream("kept", false), released_stream("moved", true)]
+    {
         assert!(streams.contains(&stream), "{streams:?}");
     }
 
@@ -136,9 +140,10 @@ async fn the_streams_of_a_removed_identity_stop_and_those_of_an_operator_stay() 
     wait_for_push(&operator_calls, "bob").await;
     assert!(!format!("{:?}", siem_calls.lock()).contains("bob"));
 
-    let all = json!({ "tenant": "acme" });
-    let all = fixture.call_as_operator("/admin/v1/SignalService/ListStreams", all).await;
-    for stream in all["streams"].as_array().expect("streams") {
+    let list_request = json!({ "tenant": "acme" });
+    let listing =
+        fixture.call_as_operator("/admin/v1/SignalService/ListStreams", list_request).await;
+    for stream in listing["streams"].as_array().expect("streams") {
         let is_disabled = stream["status"] == "STREAM_STATUS_DISABLED";
         assert!(stream["owner"] == "" && is_disabled == (stream["id"] != "kept"), "{stream}");
     }
@@ -148,7 +153,7 @@ async fn the_streams_of_a_removed_identity_stop_and_those_of_an_operator_stay() 
 #[tokio::test(flavor = "multi_thread")]
 async fn identity_without_its_role_can_poll_only_operator_created_streams() {
     let fixture = Fixture::new().await;
-    let id = fixture.create(json!({})).await;
+    let id = fixture.create_stream_as_siem(json!({})).await;
     fixture.set_stream(json!({ "id": "given", "poll": true, "owner": "siem" })).await;
     fixture.log_out("alice").await;
 
@@ -157,7 +162,7 @@ async fn identity_without_its_role_can_poll_only_operator_created_streams() {
     assert_eq!(fixture.poll(&id).await, 1);
 
     // Without any role, `siem` loses the stream that it created itself.
-    assert_eq!(fixture.set_roles("siem", 2, &[]).await, json!([released(&id, true)]));
+    assert_eq!(fixture.set_roles("siem", 2, &[]).await, json!([released_stream(&id, true)]));
     assert_eq!((fixture.poll(&id).await, fixture.poll("given").await), (0, 1));
     fixture.rig.stop().await;
 }
@@ -168,15 +173,19 @@ async fn identity_without_its_role_can_poll_only_operator_created_streams() {
 async fn stream_of_an_unauthorized_owner_delivers_nothing_and_is_not_inherited() {
     let fixture = Fixture::new().await;
     fixture.set_roles("siem", 1, &[]).await;
-    let orphaned =
-        fixture.set_stream(json!({ "id": RANDOM_ID, "poll": true, "owner": "siem" })).await;
+    let orphaned = fixture
+        .set_stream(json!({ "id": GENERATED_STREAM_ID, "poll": true, "owner": "siem" }))
+        .await;
     assert_eq!(orphaned["problem"]["allWait"], true, "{orphaned}");
     fixture.log_out("alice").await;
-    assert_eq!(fixture.poll(RANDOM_ID).await, 0);
+    assert_eq!(fixture.poll(GENERATED_STREAM_ID).await, 0);
 
     // Granting the role again disables the stream instead of resuming it.
-    let lost = fixture.set_roles("siem", 2, &["ROLE_RESOURCE_SERVER"]).await;
-    assert_eq!((lost, fixture.poll(RANDOM_ID).await), (json!([released(RANDOM_ID, true)]), 0));
+    let released_streams = fixture.set_roles("siem", 2, &["ROLE_RESOURCE_SERVER"]).await;
+    assert_eq!(
+        (released_streams, fixture.poll(GENERATED_STREAM_ID).await),
+        (json!([released_stream(GENERATED_STREAM_ID, true)]), 0)
+    );
     fixture.rig.stop().await;
 }
 
@@ -185,7 +194,7 @@ async fn queued_events_are_not_pushed_after_the_owner_is_removed() {
     let fixture = Fixture::new().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}/events", listener.local_addr().expect("an address"));
-    let id = fixture.create(json!({ "delivery": push_delivery(&url) })).await;
+    let id = fixture.create_stream_as_siem(json!({ "delivery": push_delivery(&url) })).await;
     let set_status = async |status: &str| {
         let body = json!({ "stream_id": id, "status": status });
         send_authorized(&fixture.rig, &fixture.siem, "POST", "/t/acme/ssf/status", &body).await
@@ -222,18 +231,23 @@ async fn oauth_client_streams_pause_on_suspension_and_are_disabled_on_removal() 
         )
         .await;
 
-    fixture.set_stream(json!({ "id": RANDOM_ID, "pushUrl": url, "owner": "client:apple" })).await;
+    fixture
+        .set_stream(json!({ "id": GENERATED_STREAM_ID, "pushUrl": url, "owner": "client:apple" }))
+        .await;
     fixture.log_out("alice").await;
     wait_for_push(&calls, "alice").await;
 
     // While the client is suspended, all events of its stream wait.
-    let apple = json!({ "tenant": "acme", "what": { "client": "apple" } });
-    fixture.call_as_operator("/v1/RevocationService/Suspend", apple).await;
-    assert_eq!(fixture.set_stream(json!({ "id": RANDOM_ID })).await["problem"]["allWait"], true);
+    let suspension = json!({ "tenant": "acme", "what": { "client": "apple" } });
+    fixture.call_as_operator("/v1/RevocationService/Suspend", suspension).await;
+    assert_eq!(
+        fixture.set_stream(json!({ "id": GENERATED_STREAM_ID })).await["problem"]["allWait"],
+        true
+    );
 
     let removal = json!({ "tenant": "acme", "id": "apple", "version": "1" });
     let removed =
         fixture.call_as_operator("/admin/v1/OauthClientService/RemoveOauthClient", removal).await;
-    assert_eq!(removed["streams"], json!([released(RANDOM_ID, true)]));
+    assert_eq!(removed["streams"], json!([released_stream(GENERATED_STREAM_ID, true)]));
     fixture.rig.stop().await;
 }

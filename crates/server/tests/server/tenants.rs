@@ -20,15 +20,15 @@ async fn set_tenant(
         settings: Some(settings),
         age_ms: 0,
     };
-    let set = rig.tenants().set_tenant(with_deadline(request)).await?.into_inner();
-    Ok(set.tenant.expect("a tenant"))
+    let response = rig.tenants().set_tenant(with_deadline(request)).await?.into_inner();
+    Ok(response.tenant.expect("a tenant"))
 }
 
-fn grace(ms: u64) -> admin::TenantSettings {
+fn grace_settings(ms: u64) -> admin::TenantSettings {
     admin::TenantSettings { grace_default_ms: Some(ms), ..admin::TenantSettings::default() }
 }
 
-fn burst(rotations: u32) -> admin::TenantSettings {
+fn burst_settings(rotations: u32) -> admin::TenantSettings {
     admin::TenantSettings { rotation_burst: Some(rotations), ..admin::TenantSettings::default() }
 }
 
@@ -40,14 +40,14 @@ fn version_and_settings(tenant: &admin::Tenant) -> (u64, Option<u64>, Option<u32
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_change_is_applied_once_despite_intervening_changes() {
     let rig = Rig::start().await;
-    let first = set_tenant(&rig, 1, None, grace(1_000)).await.expect("set");
+    let first = set_tenant(&rig, 1, None, grace_settings(1_000)).await.expect("set");
     assert_eq!(version_and_settings(&first), (2, Some(1_000), Some(16)));
 
-    set_tenant(&rig, 2, None, burst(3)).await.expect("a later change");
-    set_tenant(&rig, 3, None, grace(7_000)).await.expect("a later change");
+    set_tenant(&rig, 2, None, burst_settings(3)).await.expect("a later change");
+    set_tenant(&rig, 3, None, grace_settings(7_000)).await.expect("a later change");
 
     // If the retry were applied again, it would undo the last change.
-    let retried = set_tenant(&rig, 1, None, grace(1_000)).await.expect("the same request");
+    let retried = set_tenant(&rig, 1, None, grace_settings(1_000)).await.expect("the same request");
     assert_eq!(
         version_and_settings(&retried),
         (4, Some(7_000), Some(3)),
@@ -55,15 +55,17 @@ async fn retried_change_is_applied_once_despite_intervening_changes() {
     );
 
     // The same request id with different settings is refused.
-    let other = set_tenant(&rig, 1, None, grace(2_000)).await.expect_err("another request");
-    assert_eq!(Failure::from(&other).reason, "NAME_REUSED");
+    let status =
+        set_tenant(&rig, 1, None, grace_settings(2_000)).await.expect_err("another request");
+    assert_eq!(Failure::from(&status).reason, "NAME_REUSED");
 
     // A conditional change needs the current version, 4. Its retry succeeds with the old version.
-    let mismatch = set_tenant(&rig, 4, Some(3), burst(5)).await.expect_err("a stale version");
+    let mismatch =
+        set_tenant(&rig, 4, Some(3), burst_settings(5)).await.expect_err("a stale version");
     assert_eq!(mismatch.code(), Code::Aborted);
-    let versioned = set_tenant(&rig, 5, Some(4), burst(5)).await.expect("set");
+    let versioned = set_tenant(&rig, 5, Some(4), burst_settings(5)).await.expect("set");
     assert_eq!(version_and_settings(&versioned), (5, Some(7_000), Some(5)));
-    let repeated = set_tenant(&rig, 5, Some(4), burst(5)).await.expect("the same request");
+    let repeated = set_tenant(&rig, 5, Some(4), burst_settings(5)).await.expect("the same request");
     assert_eq!(version_and_settings(&repeated), (5, Some(7_000), Some(5)));
     rig.stop().await;
 }
@@ -74,7 +76,7 @@ async fn a_tenant_that_does_not_exist_can_not_be_changed() {
     let request = admin::SetTenantRequest {
         tenant: "nobody".into(),
         request_id: id(1),
-        settings: Some(grace(1_000)),
+        settings: Some(grace_settings(1_000)),
         ..admin::SetTenantRequest::default()
     };
     let status =

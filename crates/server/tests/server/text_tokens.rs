@@ -48,29 +48,34 @@ async fn a_tenant_with_a_reused_name_derives_families_from_its_own_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_returns_the_same_minted_token() {
     let rig = Rig::start().await;
-    for (opaque, name, another) in [
+    for (opaque, request_id, other_request_id) in [
         (false, "AAAAAAAAAAAAAAAAAAAAAA==", "AQAAAAAAAAAAAAAAAAAAAA=="),
         (true, "AgAAAAAAAAAAAAAAAAAAAA==", "AwAAAAAAAAAAAAAAAAAAAA=="),
     ] {
-        let family = |name: &str| {
+        let create_request = |request_id: &str| {
             json!({ "subject": "alice", "client": CLIENT, "mint": true, "opaque": opaque,
-                    "request": { "id": name } })
+                    "request": { "id": request_id } })
         };
 
         // The same request id yields the same token, and another request id yields another token.
-        let first = call_ok(rig.addr, CREATE, family(name)).await["token"].clone();
-        assert_eq!(call_ok(rig.addr, CREATE, family(name)).await["token"], first);
-        let other = call_ok(rig.addr, CREATE, family(another)).await["token"].clone();
-        assert!(other != "" && other != first, "{other}");
+        let first_token =
+            call_ok(rig.addr, CREATE, create_request(request_id)).await["token"].clone();
+        assert_eq!(
+            call_ok(rig.addr, CREATE, create_request(request_id)).await["token"],
+            first_token
+        );
+        let other_token =
+            call_ok(rig.addr, CREATE, create_request(other_request_id)).await["token"].clone();
+        assert!(other_token != "" && other_token != first_token, "{other_token}");
 
-        let next = rotate(rig.addr, &first).await;
-        assert!(next["rotated"].is_object(), "{next}");
-        let retry = rotate(rig.addr, &first).await;
+        let rotation = rotate(rig.addr, &first_token).await;
+        assert!(rotation["rotated"].is_object(), "{rotation}");
+        let retry = rotate(rig.addr, &first_token).await;
         assert!(retry["replayed"].is_object(), "{retry}");
-        assert_eq!(retry["token"], next["token"], "a replay returns the same successor");
-        assert_eq!(next["token"].as_str().expect("a text").starts_with("jrt_"), !opaque);
+        assert_eq!(retry["token"], rotation["token"], "a replay returns the same successor");
+        assert_eq!(rotation["token"].as_str().expect("a text").starts_with("jrt_"), !opaque);
 
-        let validation = json!({ "token": { "text": next["token"] } });
+        let validation = json!({ "token": { "text": rotation["token"] } });
         let validation = call_ok(rig.addr, "/v1/TokenService/Validate", validation).await;
         assert!(validation["active"].is_object(), "{validation}");
     }
@@ -103,14 +108,14 @@ async fn record_supports_partial_updates_and_reads_after_consumption() {
 
     // Only the first `Consume` succeeds.
     let consume = json!({ "record": record(json!({ "keepValue": true })) });
-    let won = call_ok(rig.addr, "/v1/RecordService/Consume", consume.clone()).await;
-    assert_eq!(won["first"]["value"], "AQEB", "{won}");
-    let lost = call_ok(rig.addr, "/v1/RecordService/Consume", consume).await;
-    assert_eq!(lost["refusal"]["code"], "CODE_ALREADY", "{lost}");
+    let first_consume = call_ok(rig.addr, "/v1/RecordService/Consume", consume.clone()).await;
+    assert_eq!(first_consume["first"]["value"], "AQEB", "{first_consume}");
+    let second_consume = call_ok(rig.addr, "/v1/RecordService/Consume", consume).await;
+    assert_eq!(second_consume["refusal"]["code"], "CODE_ALREADY", "{second_consume}");
 
     // The update has kept the index key, and `keepValue` has kept the value readable.
-    let newest = json!({ "kind": "code", "indexKey": KEY });
-    let fetched = call_ok(rig.addr, "/v1/RecordService/GetRecord", newest).await;
+    let index_query = json!({ "kind": "code", "indexKey": KEY });
+    let fetched = call_ok(rig.addr, "/v1/RecordService/GetRecord", index_query).await;
     assert_eq!(fetched["record"]["value"], "AQEB", "{fetched}");
     assert!(fetched["record"]["consumedAtUnixMs"].is_string(), "{fetched}");
     rig.stop().await;
@@ -128,8 +133,8 @@ async fn reads_extend_the_idle_lifetime_of_a_record() {
     let deadline = Instant::now() + IDLE_LIFETIME * 3 / 2;
     while Instant::now() < deadline {
         let read = json!({ "kind": "client", "key": KEY });
-        let read = call_ok(rig.addr, "/v1/RecordService/GetRecord", read).await;
-        assert!(read["record"].is_object(), "{read}");
+        let response = call_ok(rig.addr, "/v1/RecordService/GetRecord", read).await;
+        assert!(response["record"].is_object(), "{response}");
         sleep(Duration::from_millis(100)).await;
     }
 

@@ -7,7 +7,7 @@ use jeton_wire::pb::v1::refusal::Code;
 use tonic::Code as Grpc;
 
 use crate::rig::{
-    Rig, TENANT, TEST_TIMEOUT, TokenHolder, id, name, refused, rotated, with_deadline,
+    Rig, TENANT, TEST_TIMEOUT, TokenHolder, expect_refusal, expect_rotated, id, name, with_deadline,
 };
 
 async fn rotate(rig: &Rig, request: v1::RotateRequest) -> v1::RotateResponse {
@@ -30,7 +30,7 @@ async fn a_token_is_created_rotated_validated_and_revoked() {
     let first = rig.family(1).await;
     assert_eq!(validate(&rig, &first).await.expect("active").subject, "alice");
 
-    let second = first.next(&rotated(rotate(&rig, first.rotate(10)).await));
+    let second = first.next(&expect_rotated(rotate(&rig, first.rotate(10)).await));
     assert_eq!(second.token.generation, 1);
     assert_eq!(validate(&rig, &second).await.expect("active").generation, 1);
     let spent = validate(&rig, &first).await.expect_err("the token is spent");
@@ -43,8 +43,8 @@ async fn a_token_is_created_rotated_validated_and_revoked() {
         token: Some(first.token.clone()),
         client: "web".into(),
     };
-    let revoked = rig.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
-    let outcome = revoked.into_inner().outcome.expect("an outcome");
+    let response = rig.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
+    let outcome = response.into_inner().outcome.expect("an outcome");
     let result = v1::RevocationResult::Revoked.into();
     assert_eq!(outcome, v1::revoke_token_response::Outcome::Result(result));
     assert_eq!(validate(&rig, &second).await.expect_err("revoked").code(), Code::Revoked);
@@ -52,11 +52,11 @@ async fn a_token_is_created_rotated_validated_and_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_and_a_sibling_get_the_identical_successor() {
+async fn retry_and_concurrent_refresh_get_the_identical_successor() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
     let winner = rotate(&rig, first.rotate(10)).await;
-    let token = rotated(winner.clone());
+    let token = expect_rotated(winner.clone());
 
     // A sibling is a different request that presents the same token and proposes its own successor.
     for (case, request) in [("retry", first.rotate(10)), ("sibling", first.rotate_to(11, 99))] {
@@ -82,21 +82,24 @@ async fn forged_token_is_refused_without_a_log_entry_or_side_effects() {
 
     let mut forged = holder.clone();
     forged.token.mac = id(0);
-    assert_eq!(refused(rotate(&rig, forged.rotate(10)).await).code(), Code::NotFound);
+    assert_eq!(expect_refusal(rotate(&rig, forged.rotate(10)).await).code(), Code::NotFound);
     assert_eq!(validate(&rig, &forged).await.expect_err("forged").code(), Code::NotFound);
 
     let mut other_key = holder.clone();
     other_key.token.kid = 77;
-    assert_eq!(refused(rotate(&rig, other_key.rotate(11)).await).code(), Code::NotFound);
+    assert_eq!(expect_refusal(rotate(&rig, other_key.rotate(11)).await).code(), Code::NotFound);
 
-    let mut ahead = holder.clone();
-    ahead.token.generation = u64::MAX;
-    assert_eq!(refused(rotate(&rig, ahead.rotate(12)).await).code(), Code::NotFound);
+    let mut future_generation = holder.clone();
+    future_generation.token.generation = u64::MAX;
+    assert_eq!(
+        expect_refusal(rotate(&rig, future_generation.rotate(12)).await).code(),
+        Code::NotFound
+    );
 
     assert_eq!(rig.status().await.commands_applied, before, "no forgery entered the log");
 
     // The genuine token still works.
-    rotated(rotate(&rig, holder.rotate(13)).await);
+    expect_rotated(rotate(&rig, holder.rotate(13)).await);
     rig.stop().await;
 }
 
@@ -119,9 +122,9 @@ async fn revoking_an_invalid_token_succeeds_without_side_effects() {
             token: Some(token),
             client: "web".into(),
         };
-        let revoked =
+        let response =
             rig.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
-        let outcome = revoked.into_inner().outcome.expect("an outcome");
+        let outcome = response.into_inner().outcome.expect("an outcome");
         let unknown = v1::RevocationResult::Unknown.into();
         assert_eq!(outcome, v1::revoke_token_response::Outcome::Result(unknown), "{request}");
     }
@@ -134,7 +137,7 @@ async fn revoking_an_invalid_token_succeeds_without_side_effects() {
 async fn only_the_newest_token_can_be_touched() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
-    let second = first.next(&rotated(rotate(&rig, first.rotate(10)).await));
+    let second = first.next(&expect_rotated(rotate(&rig, first.rotate(10)).await));
 
     for (request, holder, refusal) in [(11, &second, None), (12, &first, Some(Code::Spent))] {
         let touch = v1::TouchRequest {
@@ -142,9 +145,9 @@ async fn only_the_newest_token_can_be_touched() {
             request: name(request),
             token: Some(holder.token.clone()),
         };
-        let touched =
+        let response =
             rig.tokens().touch(with_deadline(touch)).await.expect("a response").into_inner();
-        assert_eq!(touched.refusal.map(|refusal| refusal.code()), refusal);
+        assert_eq!(response.refusal.map(|refusal| refusal.code()), refusal);
     }
     rig.stop().await;
 }
@@ -162,11 +165,11 @@ async fn token_is_not_found_in_another_tenant() {
 
     let mut wrong_tenant = holder.rotate(10);
     wrong_tenant.tenant = "other".into();
-    assert_eq!(refused(rotate(&rig, wrong_tenant).await).code(), Code::NotFound);
+    assert_eq!(expect_refusal(rotate(&rig, wrong_tenant).await).code(), Code::NotFound);
 
     let mut unknown_tenant = holder.rotate(11);
     unknown_tenant.tenant = "nobody".into();
-    assert_eq!(refused(rotate(&rig, unknown_tenant).await).code(), Code::TenantUnknown);
+    assert_eq!(expect_refusal(rotate(&rig, unknown_tenant).await).code(), Code::TenantUnknown);
     assert!(validate(&rig, &holder).await.is_ok(), "the family is untouched");
     rig.stop().await;
 }
@@ -179,14 +182,15 @@ async fn stale_requests_and_reused_request_ids_are_refused_with_an_explanation()
     // The request is 1 ms older than the maximum age of ten minutes.
     let mut stale = holder.rotate(10);
     stale.request = Some(v1::RequestName { id: id(10), age_ms: 10 * 60 * 1_000 + 1 });
-    let refusal = refused(rotate(&rig, stale).await);
+    let refusal = expect_refusal(rotate(&rig, stale).await);
     assert_eq!(refusal.code(), Code::StaleRequest);
     assert!(refusal.message.contains("send a new one"), "{}", refusal.message);
 
     // Request id 1 created the family, so it can never be used for a different request.
-    let mut other = crate::rig::create_family_request(1);
-    other.subject = "mallory".into();
-    let response = rig.tokens().create_family(with_deadline(other)).await.expect("a response");
+    let mut conflicting_request = crate::rig::create_family_request(1);
+    conflicting_request.subject = "mallory".into();
+    let response =
+        rig.tokens().create_family(with_deadline(conflicting_request)).await.expect("a response");
     let Some(v1::create_family_response::Outcome::Refusal(refusal)) = response.into_inner().outcome
     else {
         panic!("not refused")
@@ -210,8 +214,9 @@ async fn rate_limited_rotation_reports_retry_after() {
         settings: Some(settings),
         ..admin::SetTenantRequest::default()
     };
-    let set = rig.tenants().set_tenant(with_deadline(change)).await.expect("set").into_inner();
-    let settings = set.tenant.and_then(|t| t.settings).expect("settings");
+    let set_response =
+        rig.tenants().set_tenant(with_deadline(change)).await.expect("set").into_inner();
+    let settings = set_response.tenant.and_then(|t| t.settings).expect("settings");
     assert_eq!(settings.rotation_burst, Some(2));
     assert_eq!(settings.grace_default_ms, Some(30_000), "omitted settings don't change");
 
@@ -219,7 +224,7 @@ async fn rate_limited_rotation_reports_retry_after() {
     let mut holder = rig.family(1).await;
     let status = loop {
         match rig.tokens().rotate(with_deadline(holder.rotate(20 + holder.secret))).await {
-            Ok(response) => holder = holder.next(&rotated(response.into_inner())),
+            Ok(response) => holder = holder.next(&expect_rotated(response.into_inner())),
             Err(status) => break status,
         }
         assert!(holder.secret < 20, "the limit was never reached");
@@ -235,13 +240,13 @@ async fn rate_limited_rotation_reports_retry_after() {
 async fn acknowledged_writes_survive_a_restart() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
-    let second = first.next(&rotated(rotate(&rig, first.rotate(10)).await));
+    let second = first.next(&expect_rotated(rotate(&rig, first.rotate(10)).await));
     let dir = rig.stop().await;
 
     let rig = Rig::start_in(dir).await;
     let family = validate(&rig, &second).await.expect("still active");
     assert_eq!((family.generation, &family.payload[..]), (1, &b"opaque"[..]));
-    let third = second.next(&rotated(rotate(&rig, second.rotate(11)).await));
+    let third = second.next(&expect_rotated(rotate(&rig, second.rotate(11)).await));
     assert_eq!(third.token.generation, 2);
     rig.stop().await;
 }
@@ -310,11 +315,12 @@ async fn tenants_can_be_paginated_and_their_keys_rotated() {
     let holder = rig.family(1).await;
     let rotate_key =
         admin::RotateTenantKeyRequest { tenant: TENANT.into(), request_id: id(120), age_ms: 0 };
-    let kid = rig.tenants().rotate_tenant_key(with_deadline(rotate_key)).await.expect("a key");
-    let kid = kid.into_inner().kid;
+    let key_response =
+        rig.tenants().rotate_tenant_key(with_deadline(rotate_key)).await.expect("a key");
+    let kid = key_response.into_inner().kid;
     assert_ne!(kid, holder.token.kid);
 
-    let next = rotated(rotate(&rig, holder.rotate(10)).await);
+    let next = expect_rotated(rotate(&rig, holder.rotate(10)).await);
     assert_eq!(next.kid, kid, "the successor uses the new key");
     assert!(validate(&rig, &holder.next(&next)).await.is_ok());
 

@@ -19,13 +19,13 @@ async fn receive_spans(collector: &TcpListener, status: u16) -> Vec<Value> {
         timeout(TEST_TIMEOUT, collector.accept()).await.expect("a call").expect("a connection");
     let call = Call::receive(stream).await.expect("valid HTTP").expect("a call");
     assert!(call.head.starts_with("post /v1/traces http/1.1"), "{}", call.head);
-    let sent: Value = serde_json::from_str(&call.body).expect("JSON");
+    let export: Value = serde_json::from_str(&call.body).expect("JSON");
     call.respond(status, "{}").await.expect("the node is still connected");
 
-    let resource_spans = &sent["resourceSpans"][0];
+    let resource_spans = &export["resourceSpans"][0];
     assert_eq!(
         resource_spans["resource"]["attributes"][0]["value"]["stringValue"], "jeton",
-        "{sent}"
+        "{export}"
     );
     resource_spans["scopeSpans"][0]["spans"].as_array().expect("spans").clone()
 }
@@ -43,7 +43,7 @@ async fn start_with_collector() -> (TcpListener, Rig) {
 }
 
 #[tokio::test]
-async fn a_sampled_call_is_one_trace_down_to_the_disk() {
+async fn sampled_call_exports_spans_for_the_call_the_log_write_and_the_apply() {
     let (collector, rig) = start_with_collector().await;
 
     // The collector rejects the first export with 400. The server must still send the second one.
@@ -52,10 +52,10 @@ async fn a_sampled_call_is_one_trace_down_to_the_disk() {
         let parent = "00f067aa0ba902b7";
 
         // Make one unsampled call (trace flags 00) and one sampled call (01).
-        for sampled in ["00", "01"] {
-            let context = format!("00-{trace}-{parent}-{sampled}");
+        for trace_flags in ["00", "01"] {
+            let context = format!("00-{trace}-{parent}-{trace_flags}");
             let headers = [("Content-Type", "application/json"), ("traceparent", &*context)];
-            let session = format!("{session}-{sampled}");
+            let session = format!("{session}-{trace_flags}");
             let body = json!({ "tenant": "acme", "session": session, "subject": "alice" });
             let path = "/v1/SessionService/CreateSession";
             let body = body.to_string();
@@ -86,7 +86,7 @@ async fn a_sampled_call_is_one_trace_down_to_the_disk() {
 }
 
 #[tokio::test]
-async fn a_refresh_through_the_client_is_one_trace_from_its_caller_to_the_disk() {
+async fn client_propagates_the_callers_trace_context_to_the_node() {
     let (collector, rig) = start_with_collector().await;
 
     // Test both the pipelined and the unary transport.

@@ -11,7 +11,7 @@ use jeton_wire::pb::v1::transaction_service_client::TransactionServiceClient;
 use serde_json::json;
 use tonic::{Code as Grpc, Status};
 
-use crate::rig::{Rig, TENANT, TokenHolder, create, id, name, rotated, with_deadline};
+use crate::rig::{Rig, TENANT, TokenHolder, create, expect_rotated, id, name, with_deadline};
 use crate::web::{call, get};
 
 fn transact_request(number: u8, then: Vec<Operation>) -> v1::TransactRequest {
@@ -71,7 +71,7 @@ fn key(key: u8) -> v1::RecordKey {
     v1::RecordKey { kind: "consent".into(), key: id(key) }
 }
 
-fn absent(key_number: u8) -> v1::Comparison {
+fn record_is_absent(key_number: u8) -> v1::Comparison {
     v1::Comparison { holds: Some(v1::comparison::Holds::RecordAbsent(key(key_number))) }
 }
 
@@ -85,17 +85,27 @@ async fn is_active(rig: &Rig, holder: &TokenHolder) -> bool {
 async fn every_token_that_a_transaction_issues_has_its_own_mac() {
     let rig = Rig::start().await;
     let old = rig.family(1).await;
-    let two = TokenHolder::first(2);
-    let three = TokenHolder::first(3);
+    let second_family = TokenHolder::first(2);
+    let third_family = TokenHolder::first(3);
     let request = transact_request(
         10,
-        vec![create_family(&two), put(1, b"yes"), rotate(&old), create_family(&three)],
+        vec![
+            create_family(&second_family),
+            put(1, b"yes"),
+            rotate(&old),
+            create_family(&third_family),
+        ],
     );
-    let first = transact(&rig, request.clone()).await.expect("a response");
+    let first_response = transact(&rig, request.clone()).await.expect("a response");
 
     // Collect the issued tokens. The second holder is only a placeholder for `PutRecord`.
     let mut holders = Vec::new();
-    for (result, holder) in expect_done(first.clone()).into_iter().zip([&two, &old, &old, &three]) {
+    for (result, holder) in expect_done(first_response.clone()).into_iter().zip([
+        &second_family,
+        &old,
+        &old,
+        &third_family,
+    ]) {
         match result {
             Answer::CreateFamily(response) => match response.outcome {
                 Some(v1::create_family_response::Outcome::Created(token)) => {
@@ -103,7 +113,7 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
                 }
                 other => panic!("not created: {other:?}"),
             },
-            Answer::Rotate(response) => holders.push(old.next(&rotated(response))),
+            Answer::Rotate(response) => holders.push(old.next(&expect_rotated(response))),
             Answer::PutRecord(response) => assert_eq!(response.version, 1),
             other => panic!("unexpected result: {other:?}"),
         }
@@ -116,7 +126,7 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
     assert!(!is_active(&rig, &old).await, "the rotated token is spent");
 
     // A retry gets identical tokens, including their MACs.
-    assert_eq!(transact(&rig, request).await.expect("a response"), first);
+    assert_eq!(transact(&rig, request).await.expect("a response"), first_response);
     rig.stop().await;
 }
 
@@ -132,15 +142,16 @@ async fn forged_token_refuses_the_transaction_without_a_log_entry() {
     other_key.token.kid = 77;
 
     // A forged token refuses the transaction even in the branch that would not run.
-    for (number, bad) in [(10, forged), (11, other_key)] {
+    for (number, forgery) in [(10, forged), (11, other_key)] {
         let mut forged_in_otherwise = transact_request(number, vec![put(1, b"yes")]);
-        forged_in_otherwise.otherwise = operations(vec![rotate(&bad)]);
-        for request in
-            [transact_request(number + 20, vec![put(1, b"yes"), rotate(&bad)]), forged_in_otherwise]
-        {
-            let refused = transact(&rig, request).await.expect("a response");
-            let Some(Outcome::Refusal(refusal)) = refused.outcome else {
-                panic!("not refused: {refused:?}")
+        forged_in_otherwise.otherwise = operations(vec![rotate(&forgery)]);
+        for request in [
+            transact_request(number + 20, vec![put(1, b"yes"), rotate(&forgery)]),
+            forged_in_otherwise,
+        ] {
+            let response = transact(&rig, request).await.expect("a response");
+            let Some(Outcome::Refusal(refusal)) = response.outcome else {
+                panic!("not refused: {response:?}")
             };
             assert_eq!(refusal.code(), Code::NotFound);
         }
@@ -155,7 +166,7 @@ async fn forged_token_refuses_the_transaction_without_a_log_entry() {
 async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
-    let second = rotated(
+    let second = expect_rotated(
         rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("rotated").into_inner(),
     );
     let second = first.next(&second);
@@ -173,7 +184,7 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
 
     // The transaction stops at its second operation, which presents the spent token.
     let mut stolen = transact_request(12, vec![put(1, b"stolen"), rotate(&first)]);
-    stolen.compare = vec![absent(9)];
+    stolen.compare = vec![record_is_absent(9)];
     let response = transact(&rig, stolen).await.expect("a response");
     assert_eq!(response.unmet, None);
     let Some(Outcome::Stopped(stopped)) = response.outcome else {
@@ -183,14 +194,14 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
     let Some(Answer::Rotate(rotation)) = stopped.answer.and_then(|result| result.answer) else {
         panic!("expected the result of the rotation")
     };
-    assert_eq!(crate::rig::refused(rotation).code(), Code::Reused);
+    assert_eq!(crate::rig::expect_refusal(rotation).code(), Code::Reused);
     assert!(!is_active(&rig, &second).await, "the family is revoked");
 
     // The aborted transaction did not write the record.
-    let mut after = transact_request(13, vec![put(1, b"good")]);
-    after.compare = vec![absent(1)];
-    let after = transact(&rig, after).await.expect("a response");
-    assert_eq!((after.unmet, expect_done(after).len()), (None, 1));
+    let mut check_request = transact_request(13, vec![put(1, b"good")]);
+    check_request.compare = vec![record_is_absent(1)];
+    let check_response = transact(&rig, check_request).await.expect("a response");
+    assert_eq!((check_response.unmet, expect_done(check_response).len()), (None, 1));
 
     let metrics = get(rig.addr, "/metrics").await.body;
     for line in [
@@ -203,29 +214,34 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sibling_transaction_replays_the_first_rotation() {
+async fn second_transaction_with_the_same_token_replays_the_first_rotation() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
-    let winner = transact(&rig, transact_request(10, vec![rotate(&first), put(1, b"one")])).await;
-    let winner = expect_done(winner.expect("a response"));
-    let Answer::Rotate(winner) = winner[0].clone() else { panic!("expected a rotation") };
-    let winner = rotated(winner);
+    let first_response =
+        transact(&rig, transact_request(10, vec![rotate(&first), put(1, b"one")])).await;
+    let first_results = expect_done(first_response.expect("a response"));
+    let Answer::Rotate(first_rotation) = first_results[0].clone() else {
+        panic!("expected a rotation")
+    };
+    let successor = expect_rotated(first_rotation);
 
     // A second transaction presents the same token, and proposes a different successor.
     let mut sibling = first.rotate_to(0, 99);
     (sibling.tenant, sibling.request) = (String::new(), None);
-    let shared =
+    let second_response =
         transact(&rig, transact_request(11, vec![Operation::Rotate(sibling), put(2, b"two")]))
             .await;
-    let shared = expect_done(shared.expect("a response"));
-    let Answer::Rotate(shared) = shared[0].clone() else { panic!("expected a rotation") };
-    let Some(v1::rotate_response::Outcome::Replayed(replayed)) = shared.outcome else {
-        panic!("not replayed: {shared:?}")
+    let second_results = expect_done(second_response.expect("a response"));
+    let Answer::Rotate(second_rotation) = second_results[0].clone() else {
+        panic!("expected a rotation")
+    };
+    let Some(v1::rotate_response::Outcome::Replayed(replayed)) = second_rotation.outcome else {
+        panic!("not replayed: {second_rotation:?}")
     };
 
-    assert_eq!(replayed.token, Some(winner.clone()));
+    assert_eq!(replayed.token, Some(successor.clone()));
     assert_eq!(&replayed.seal[..], b"sealed 1");
-    assert!(is_active(&rig, &first.next(&winner)).await);
+    assert!(is_active(&rig, &first.next(&successor)).await);
     rig.stop().await;
 }
 
@@ -259,9 +275,9 @@ async fn transaction_can_be_sent_as_json() {
     // An operation must not name a different tenant.
     let mut invalid = request.clone();
     invalid["then"][0]["putRecord"]["tenant"] = json!("other");
-    let invalid = call(rig.addr, PATH, &invalid).await;
-    assert_eq!(invalid.status, 400, "{invalid:?}");
-    assert_eq!(invalid.json()["violations"][0]["field"], "then[0].putRecord.tenant");
+    let error_response = call(rig.addr, PATH, &invalid).await;
+    assert_eq!(error_response.status, 400, "{error_response:?}");
+    assert_eq!(error_response.json()["violations"][0]["field"], "then[0].putRecord.tenant");
     rig.stop().await;
 }
 
@@ -271,15 +287,16 @@ async fn transaction_too_large_for_a_log_entry_is_refused() {
     let rig = Rig::start().await;
 
     // Four values of 128 KiB exceed the size of a log entry.
-    let large = (1..5).map(|key| put(key, VALUE)).collect();
-    let failure =
-        Failure::from(transact(&rig, transact_request(10, large)).await.expect_err("too large"));
+    let four_puts = (1..5).map(|key| put(key, VALUE)).collect();
+    let failure = Failure::from(
+        transact(&rig, transact_request(10, four_puts)).await.expect_err("too large"),
+    );
     assert_eq!((failure.code, &*failure.reason), (Grpc::InvalidArgument, "TOO_LARGE"));
     assert!(failure.not_executed);
 
     // Three values fit.
-    let fits = (1..4).map(|key| put(key, VALUE)).collect();
-    let fits = transact(&rig, transact_request(11, fits)).await.expect("a response");
-    assert_eq!(expect_done(fits).len(), 3);
+    let three_puts = (1..4).map(|key| put(key, VALUE)).collect();
+    let response = transact(&rig, transact_request(11, three_puts)).await.expect("a response");
+    assert_eq!(expect_done(response).len(), 3);
     rig.stop().await;
 }

@@ -54,7 +54,7 @@ impl Transmitter {
     }
 
     /// Returns an `Authorization` header with a receiver's access token for `scope`.
-    fn token(&self, scope: &str) -> String {
+    fn bearer_header(&self, scope: &str) -> String {
         let claims = json!({
             "aud": ISSUER, "client_id": "suite", "sub": "suite", "scope": scope, "jti": scope,
         });
@@ -63,10 +63,10 @@ impl Transmitter {
 
     /// Sends a request as the conformance suite, with a token that has the `ssf.manage` scope.
     async fn send_as_receiver(&self, method: &str, path: &str, body: &Value) -> HttpResponse {
-        send_authorized(&self.rig, &self.token("ssf.manage"), method, path, body).await
+        send_authorized(&self.rig, &self.bearer_header("ssf.manage"), method, path, body).await
     }
 
-    async fn create(&self, request: Value) -> Value {
+    async fn create_stream(&self, request: Value) -> Value {
         let created = self.send_as_receiver("POST", STREAM_PATH, &request).await;
         assert_eq!(created.status, 201, "{created:?}");
         created.json()
@@ -182,8 +182,9 @@ async fn stream_configuration_matches_the_receivers_requests() {
     requested_events
         .push("https://schemas.openid.net/secevent/suite/event-type/unknown".to_owned());
 
-    let created =
-        node.create(json!({ "description": "suite", "events_requested": requested_events })).await;
+    let created = node
+        .create_stream(json!({ "description": "suite", "events_requested": requested_events }))
+        .await;
     assert_eq!((&created["iss"], &created["aud"]), (&json!(ISSUER), &json!("suite")));
     assert_eq!(created["delivery"]["method"], "urn:ietf:rfc:8936");
     let known_events = BTreeSet::from(known_events.each_ref().map(String::as_str));
@@ -203,31 +204,37 @@ async fn stream_configuration_matches_the_receivers_requests() {
     assert_eq!(changed.json()["events_delivered"], created["events_delivered"], "unchanged");
 
     // PUT replaces the configuration, so the description is removed.
-    let revoked = json!([format!("{CAEP}session-revoked")]);
+    let event_types = json!([format!("{CAEP}session-revoked")]);
     let (url, _calls) = spawn_receiver(|_| Some(202)).await;
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
-    let replace = json!({ "stream_id": id, "events_requested": revoked, "delivery": delivery });
+    let replace = json!({ "stream_id": id, "events_requested": event_types, "delivery": delivery });
     let replaced = node.send_as_receiver("PUT", STREAM_PATH, &replace).await;
     assert_eq!((replaced.status, &replaced.json()), (200, &read().await));
     let replaced = replaced.json();
     assert_eq!((replaced.get("description"), &replaced["delivery"]), (None, &delivery));
     assert_eq!(
         (&replaced["events_requested"], &replaced["events_delivered"]),
-        (&revoked, &revoked)
+        (&event_types, &event_types)
     );
 
     // Each stream has its own poll URL.
-    let other = node.create(json!({})).await;
+    let other = node.create_stream(json!({})).await;
     assert_ne!(other["delivery"]["endpoint_url"], created["delivery"]["endpoint_url"]);
     let all = node.send_as_receiver("GET", STREAM_PATH, &Value::Null).await.json();
     assert!(all.as_array().expect("streams").contains(&other), "{all}");
 
     for status in ["paused", "disabled", "enabled"] {
-        let set = json!({ "stream_id": id, "status": status, "reason": "suite" });
-        let set = node.send_as_receiver("POST", STATUS_PATH, &set).await;
-        assert_eq!((set.status, &set.json()["status"]), (200, &json!(status)));
+        let status_request = json!({ "stream_id": id, "status": status, "reason": "suite" });
+        let status_response = node.send_as_receiver("POST", STATUS_PATH, &status_request).await;
+        assert_eq!(
+            (status_response.status, &status_response.json()["status"]),
+            (200, &json!(status))
+        );
         let path = path.replace(STREAM_PATH, STATUS_PATH);
-        assert_eq!(node.send_as_receiver("GET", &path, &Value::Null).await.json(), set.json());
+        assert_eq!(
+            node.send_as_receiver("GET", &path, &Value::Null).await.json(),
+            status_response.json()
+        );
     }
 
     assert_eq!(node.send_as_receiver("DELETE", &path, &Value::Null).await.status, 204);
@@ -240,12 +247,12 @@ async fn stream_configuration_matches_the_receivers_requests() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_requests_get_the_status_codes_of_the_specification() {
     let node = Transmitter::start().await;
-    let stream = node.create(json!({})).await;
+    let stream = node.create_stream(json!({})).await;
     let id = stream["stream_id"].as_str().expect("a stream id");
     let with_stream_id = |path: &str, id: &str| format!("{path}?stream_id={id}");
-    let poll = url_path(&stream["delivery"]["endpoint_url"]);
+    let poll_path = url_path(&stream["delivery"]["endpoint_url"]);
     let enable_request = |id: &str| json!({ "stream_id": id, "status": "enabled" });
-    let calls = |id: &str| {
+    let stream_requests = |id: &str| {
         [
             ("GET", with_stream_id(STREAM_PATH, id), Value::Null),
             ("PATCH", STREAM_PATH.to_owned(), json!({ "stream_id": id })),
@@ -256,38 +263,45 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
             ("POST", VERIFY_PATH.to_owned(), json!({ "stream_id": id })),
         ]
     };
-    let more = [("POST", STREAM_PATH.to_owned(), json!({})), ("POST", poll, json!({}))];
+    let create_and_poll_requests =
+        [("POST", STREAM_PATH.to_owned(), json!({})), ("POST", poll_path, json!({}))];
     let challenge = |response: &HttpResponse| {
         let header = response.header("www-authenticate").unwrap_or_default().to_owned();
         (response.status, header)
     };
 
     // Every endpoint responds with 401 to a missing or invalid token.
-    for (method, path, body) in calls(id).into_iter().chain(more) {
+    for (method, path, body) in stream_requests(id).into_iter().chain(create_and_poll_requests) {
         // The challenge for a caller without a token has no error code, so check only the status.
         let anonymous = send_authorized(&node.rig, "", method, &path, &body).await;
         assert_eq!(challenge(&anonymous).0, 401, "{method} {path}: {anonymous:?}");
         for token in ["Bearer invalid", "Bearer e30.e30.e30"] {
             let response = send_authorized(&node.rig, token, method, &path, &body).await;
-            let want = (401, "Bearer error=\"invalid_token\"".to_owned());
-            assert_eq!(challenge(&response), want, "{method} {path}: {response:?}");
+            let expected = (401, "Bearer error=\"invalid_token\"".to_owned());
+            assert_eq!(challenge(&response), expected, "{method} {path}: {response:?}");
         }
     }
 
     // A token in the query string doesn't authenticate the caller.
-    let token = node.token("ssf.manage").replace("Bearer ", "");
+    let token = node.bearer_header("ssf.manage").replace("Bearer ", "");
     let query = format!("{}&access_token={token}", with_stream_id(STREAM_PATH, id));
     let headers = [("Content-Type", "application/json")];
     let response = crate::web::request(node.rig.addr, "GET", &query, &headers, b"").await;
     assert_eq!(challenge(&response), (401, "Bearer".to_owned()), "the token is ignored");
 
     // A read-only token can't create a stream.
-    let response =
-        send_authorized(&node.rig, &node.token("ssf.read"), "POST", STREAM_PATH, &json!({})).await;
+    let response = send_authorized(
+        &node.rig,
+        &node.bearer_header("ssf.read"),
+        "POST",
+        STREAM_PATH,
+        &json!({}),
+    )
+    .await;
     assert_eq!(challenge(&response), (403, "Bearer error=\"insufficient_scope\"".to_owned()));
 
     // Malformed JSON gets 400.
-    let manage_token = node.token("ssf.manage");
+    let manage_token = node.bearer_header("ssf.manage");
     for (method, path) in [
         ("POST", STREAM_PATH),
         ("PATCH", STREAM_PATH),
@@ -306,7 +320,7 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
     // Every request for a deleted stream gets 404.
     let path = with_stream_id(STREAM_PATH, id);
     assert_eq!(node.send_as_receiver("DELETE", &path, &Value::Null).await.status, 204);
-    for (method, path, body) in calls(id) {
+    for (method, path, body) in stream_requests(id) {
         let response = node.send_as_receiver(method, &path, &body).await;
         assert_eq!(response.status, 404, "{method} {path}: {response:?}");
     }
@@ -317,9 +331,9 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
 /// `…-poll-and-ack`, `…-ack-only`, `…-set-errs`,
 /// `openid-ssf-transmitter-paused-stream-holds-events` and `…-disabled-stream-drops-events`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_is_verified_by_polls() {
+async fn verification_event_is_delivered_by_polling() {
     let node = Transmitter::start().await;
-    let stream = node.create(json!({})).await;
+    let stream = node.create_stream(json!({})).await;
     let verify = async |state: &str| {
         let request = json!({ "stream_id": stream["stream_id"], "state": state });
         assert_eq!(node.send_as_receiver("POST", VERIFY_PATH, &request).await.status, 204);
@@ -349,15 +363,15 @@ async fn a_stream_is_verified_by_polls() {
     node.poll(&stream, json!({ "ack": [jti] })).await;
 
     // A paused stream retains an event, and a disabled stream drops it.
-    let set = async |status: &str| {
+    let set_status = async |status: &str| {
         let request = json!({ "stream_id": stream["stream_id"], "status": status });
         assert_eq!(node.send_as_receiver("POST", STATUS_PATH, &request).await.status, 200);
     };
     for (status, retained) in [("paused", 1), ("disabled", 0)] {
-        set(status).await;
+        set_status(status).await;
         verify(status).await;
         assert_eq!(node.poll(&stream, json!({})).await, [Value::Null; 0], "{status}");
-        set("enabled").await;
+        set_status("enabled").await;
         let events = node.poll(&stream, json!({})).await;
         assert_eq!(events.len(), retained, "{status}");
 
@@ -379,10 +393,10 @@ async fn a_stream_is_verified_by_polls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_long_poll_returns_before_proxies_time_out() {
     let node = Transmitter::start().await;
-    let stream = node.create(json!({})).await;
-    let poll = url_path(&stream["delivery"]["endpoint_url"]);
+    let stream = node.create_stream(json!({})).await;
+    let poll_path = url_path(&stream["delivery"]["endpoint_url"]);
     let request = json!({});
-    let long_poll = node.send_as_receiver("POST", &poll, &request);
+    let long_poll = node.send_as_receiver("POST", &poll_path, &request);
     let response = timeout(Duration::from_secs(29), long_poll).await.expect("in time");
     assert_eq!((response.status, response.json()), (200, json!({ "sets": {} })));
     node.rig.stop().await;
@@ -391,7 +405,7 @@ async fn idle_long_poll_returns_before_proxies_time_out() {
 /// Reproduces the conformance modules `openid-ssf-transmitter-stream-verification-push` and
 /// `…-push-no-auth`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_is_verified_by_a_push() {
+async fn verification_event_is_delivered_by_push() {
     let node = Transmitter::start().await;
     for authorization in [Some("Bearer suite"), None] {
         let (url, calls) = spawn_receiver(|_| Some(202)).await;
@@ -399,7 +413,7 @@ async fn a_stream_is_verified_by_a_push() {
         if let Some(header_value) = authorization {
             delivery["authorization_header"] = header_value.into();
         }
-        let stream = node.create(json!({ "delivery": delivery })).await;
+        let stream = node.create_stream(json!({ "delivery": delivery })).await;
 
         let request = json!({ "stream_id": stream["stream_id"], "state": "pushed" });
         assert_eq!(node.send_as_receiver("POST", VERIFY_PATH, &request).await.status, 204);
@@ -427,7 +441,7 @@ fn first_call_headers(calls: &Calls) -> Vec<String> {
 
 /// Returns whether the subject identifier has the format `iss_sub`, or the format `complex` with
 /// only `iss_sub`, `opaque` and `jwt_id` members.
-fn is_known_subject(subject: &Value) -> bool {
+fn has_supported_subject_format(subject: &Value) -> bool {
     let is_simple = |member: &Value| match member["format"].as_str() {
         Some("iss_sub") => member["iss"].is_string() && member["sub"].is_string(),
         Some("opaque") => member["id"].is_string(),
@@ -448,14 +462,14 @@ fn is_known_subject(subject: &Value) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn events_conform_to_the_caep_interoperability_profile() {
     let node = Transmitter::start().await;
-    let stream = node.create(json!({})).await;
+    let stream = node.create_stream(json!({})).await;
 
     // Cause the events that the node generates from revocations.
     let service = |method: &str| format!("/v1/{method}");
     let session = json!({ "session": "one", "subject": "alice" });
     node.call_as_server(&service("SessionService/CreateSession"), session).await;
-    let ended = json!({ "session": "one" });
-    node.call_as_server(&service("SessionService/EndSession"), ended).await;
+    let end_request = json!({ "session": "one" });
+    node.call_as_server(&service("SessionService/EndSession"), end_request).await;
     let revocations = [
         ("RevokeWhere", json!({ "subject": "alice" })),
         ("RevokeWhere", json!({ "client": "web" })),
@@ -487,22 +501,22 @@ async fn events_conform_to_the_caep_interoperability_profile() {
     }
 
     let events = node.poll(&stream, json!({})).await;
-    let mut seen = BTreeSet::new();
+    let mut received_types = BTreeSet::new();
     for claims in &events {
         let (kind, event) =
             claims["events"].as_object().expect("events").iter().next().expect("one");
-        assert!(is_known_subject(&claims["sub_id"]), "{claims}");
+        assert!(has_supported_subject_format(&claims["sub_id"]), "{claims}");
         let timestamp = event["event_timestamp"].as_u64().expect("seconds");
         assert!(timestamp.abs_diff(jsonwebtoken::get_current_timestamp()) < 60, "{claims}");
         let reason = event["reason_admin"].as_object().expect("a reason");
         assert!(!reason.is_empty() && reason.values().all(Value::is_string), "{claims}");
-        seen.insert(kind.as_str());
+        received_types.insert(kind.as_str());
     }
 
-    let caep = string_set(&stream["events_delivered"])
+    let advertised_types = string_set(&stream["events_delivered"])
         .into_iter()
         .filter(|event_type| event_type.starts_with(CAEP));
-    assert_eq!(seen, caep.collect(), "every advertised type arrives");
+    assert_eq!(received_types, advertised_types.collect(), "every advertised type arrives");
 
     let compliance_change = events
         .iter()

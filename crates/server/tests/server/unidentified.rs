@@ -23,7 +23,7 @@ use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config};
 use crate::web::{get, request};
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
-const PROBE: &[u8] = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n";
+const LIVEZ_REQUEST: &[u8] = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n";
 /// The preface of HTTP/2, with empty settings.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The first bytes of a `GOAWAY` frame.
@@ -54,7 +54,7 @@ async fn start_with_access_control(adjust: impl FnOnce(&mut Config)) -> (Rig, St
 }
 
 /// Opens a connection, and sends `bytes` on it.
-async fn open(addr: SocketAddr, bytes: &[u8]) -> TcpStream {
+async fn connect_and_send(addr: SocketAddr, bytes: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(addr).await.expect("a connection");
     // Ignore write errors, because the node may close the connection at once.
     let _ = stream.write_all(bytes).await;
@@ -81,7 +81,7 @@ async fn is_closed(stream: &mut TcpStream) -> bool {
     timeout(TEST_TIMEOUT / 2, stream.read_to_end(&mut Vec::new())).await.is_ok()
 }
 
-fn auth(key: &str) -> Vec<u8> {
+fn auth_command(key: &str) -> Vec<u8> {
     format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{key}\r\n", key.len()).into_bytes()
 }
 
@@ -103,12 +103,12 @@ async fn advance_time(time: Duration) {
 #[tokio::test(flavor = "multi_thread")]
 async fn authenticated_callers_evict_unauthenticated_connections_of_every_protocol() {
     let (rig, key) = start_with_access_control(|config| config.connections_max = 20).await;
-    let guesses = auth("jkey_wrong").repeat(30);
-    for prefix in INCOMPLETE_REQUESTS.into_iter().chain([PING, PROBE, &guesses]) {
+    let invalid_logins = auth_command("jkey_wrong").repeat(30);
+    for prefix in INCOMPLETE_REQUESTS.into_iter().chain([PING, LIVEZ_REQUEST, &invalid_logins]) {
         let mut unauthenticated = Vec::new();
         // Open more connections than the node allows.
         for _ in 0..160 {
-            unauthenticated.push(open(rig.addr, prefix).await);
+            unauthenticated.push(connect_and_send(rig.addr, prefix).await);
         }
 
         // Callers with credentials are still served by the JSON, OAuth and Redis protocols.
@@ -117,7 +117,7 @@ async fn authenticated_callers_evict_unauthenticated_connections_of_every_protoc
         let form =
             [("Content-Type", "application/x-www-form-urlencoded"), ("Authorization", WEB_AUTH)];
         assert_eq!(request(rig.addr, "POST", REVOKE, &form, b"token=a").await.status, 200);
-        read_until(&mut open(rig.addr, &auth(&key)).await, b"+OK").await;
+        read_until(&mut connect_and_send(rig.addr, &auth_command(&key)).await, b"+OK").await;
         assert_eq!(get(rig.addr, "/openapi.json").await.status, 200, "public paths are served");
 
         // The oldest unauthenticated connection was evicted.
@@ -131,14 +131,14 @@ async fn authenticated_caller_is_served_during_a_connection_flood() {
     let (rig, key) = start_with_access_control(|config| config.connections_max = 4).await;
     let addr = rig.addr;
     let mut flood = JoinSet::new();
-    let mut pooled = open(addr, &auth(&key)).await;
+    let mut pooled = connect_and_send(addr, &auth_command(&key)).await;
     read_until(&mut pooled, b"+OK").await;
 
     // Each flooding task reconnects as soon as the node has closed its connection.
     for prefix in INCOMPLETE_REQUESTS.into_iter().cycle().take(200) {
         flood.spawn(async move {
             loop {
-                is_closed(&mut open(addr, prefix).await).await;
+                is_closed(&mut connect_and_send(addr, prefix).await).await;
             }
         });
     }
@@ -153,19 +153,23 @@ async fn authenticated_caller_is_served_during_a_connection_flood() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_more_callers_log_in_than_the_limit_allows() {
+async fn authenticated_connections_cannot_exceed_the_connection_limit() {
     let (rig, key) = start_with_access_control(|config| config.connections_max = 2).await;
 
     // The rig's own connection takes one of the two slots.
-    let mut late = open(rig.addr, b"").await;
-    let mut early = open(rig.addr, b"").await;
-    assert_pong(&mut late).await;
-    early.write_all(&auth(&key)).await.expect("sent");
-    read_until(&mut early, b"+OK").await;
-    assert!(is_closed(&mut late).await, "the anonymous connection is evicted");
+    let mut anonymous = connect_and_send(rig.addr, b"").await;
+    let mut authenticated = connect_and_send(rig.addr, b"").await;
+    assert_pong(&mut anonymous).await;
+    authenticated.write_all(&auth_command(&key)).await.expect("sent");
+    read_until(&mut authenticated, b"+OK").await;
+    assert!(is_closed(&mut anonymous).await, "the anonymous connection is evicted");
 
     // Both slots are authenticated now, so further callers are refused.
-    read_until(&mut open(rig.addr, &auth(&key)).await, b"-ERR max number of clients").await;
+    read_until(
+        &mut connect_and_send(rig.addr, &auth_command(&key)).await,
+        b"-ERR max number of clients",
+    )
+    .await;
     assert_eq!(log_out(rig.addr, &key).await, 429);
     rig.stop().await;
 }
@@ -200,69 +204,74 @@ async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
     // This connection is authenticated by its client certificate.
     let tls = Arc::new(ClientTls::new(issue(Purpose::Client, "ops.example"), None).http1());
     let uri = format!("https://{}/", rig.addr).parse().expect("a URL");
-    let mut certified = Dialer::servers(tls).call(uri).await.expect("a connection").into_inner();
+    let mut mtls_connection =
+        Dialer::servers(tls).call(uri).await.expect("a connection").into_inner();
 
     // These connections never authenticate.
     let mut health = HealthClient::new(rig.connect().await);
     let mut watch =
         health.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
     let mut unauthenticated = Vec::new();
-    let handshake: &[u8] = b"\x16\x03";
-    for prefix in INCOMPLETE_REQUESTS.into_iter().chain([handshake, PING, &auth("jkey_wrong")]) {
-        unauthenticated.push(open(rig.addr, prefix).await);
+    let partial_tls_handshake: &[u8] = b"\x16\x03";
+    for prefix in INCOMPLETE_REQUESTS.into_iter().chain([
+        partial_tls_handshake,
+        PING,
+        &auth_command("jkey_wrong"),
+    ]) {
+        unauthenticated.push(connect_and_send(rig.addr, prefix).await);
     }
 
     // These connections are used again later, or need a special check.
-    let mut pooled = open(rig.addr, b"").await;
-    let mut http2 = open(rig.addr, HTTP2_PREFACE).await;
-    let mut resets = open(rig.addr, PING).await;
-    let mut prober = open(rig.addr, PROBE).await;
-    assert!(!read_until(&mut prober, b"ok\n").await.contains("connection: close"));
-    let mut silent_prober = open(rig.addr, b"").await;
+    let mut pooled = connect_and_send(rig.addr, b"").await;
+    let mut http2 = connect_and_send(rig.addr, HTTP2_PREFACE).await;
+    let mut reset_connection = connect_and_send(rig.addr, PING).await;
+    let mut health_checker = connect_and_send(rig.addr, LIVEZ_REQUEST).await;
+    assert!(!read_until(&mut health_checker, b"ok\n").await.contains("connection: close"));
+    let mut late_health_checker = connect_and_send(rig.addr, b"").await;
 
     // This reply proves that the node has accepted all earlier connections.
-    assert_pong(&mut open(rig.addr, b"").await).await;
+    assert_pong(&mut connect_and_send(rig.addr, b"").await).await;
 
     // Before the deadline, `pooled` authenticates. `RESET` must not extend the deadline. A health
     // check on an old connection is served, but its response closes the connection.
-    let early = Duration::from_secs(30);
-    advance_time(early).await;
-    pooled.write_all(&auth(&key)).await.expect("sent");
+    let first_step = Duration::from_secs(30);
+    advance_time(first_step).await;
+    pooled.write_all(&auth_command(&key)).await.expect("sent");
     read_until(&mut pooled, b"+OK").await;
-    resets.write_all(b"*1\r\n$5\r\nRESET\r\n").await.expect("sent");
-    read_until(&mut resets, b"+RESET").await;
-    silent_prober.write_all(PROBE).await.expect("sent");
-    assert!(read_until(&mut silent_prober, b"ok\n").await.contains("connection: close"));
+    reset_connection.write_all(b"*1\r\n$5\r\nRESET\r\n").await.expect("sent");
+    read_until(&mut reset_connection, b"+RESET").await;
+    late_health_checker.write_all(LIVEZ_REQUEST).await.expect("sent");
+    assert!(read_until(&mut late_health_checker, b"ok\n").await.contains("connection: close"));
 
     // At the deadline, HTTP/2 gets a `GOAWAY`. All unauthenticated connections close soon after.
-    advance_time(IDENTIFY_TIMEOUT - early).await;
+    advance_time(IDENTIFY_TIMEOUT - first_step).await;
     read_until(&mut http2, GOAWAY).await;
     advance_time(Duration::from_secs(5)).await;
     for (index, connection) in
-        unauthenticated.iter_mut().chain([&mut resets, &mut http2]).enumerate()
+        unauthenticated.iter_mut().chain([&mut reset_connection, &mut http2]).enumerate()
     {
         assert!(is_closed(connection).await, "unauthenticated connection {index} is still open");
     }
 
-    let ended = async { while let Ok(Some(_)) = watch.message().await {} };
-    timeout(TEST_TIMEOUT, ended).await.expect("an anonymous stream ends");
+    let read_to_end = async { while let Ok(Some(_)) = watch.message().await {} };
+    timeout(TEST_TIMEOUT, read_to_end).await.expect("an anonymous stream ends");
     health.check(HealthCheckRequest::default()).await.expect("the channel reconnects");
 
     // The authenticated connections stay open.
     assert_pong(&mut pooled).await;
-    assert_pong(&mut certified).await;
+    assert_pong(&mut mtls_connection).await;
     rig.stop().await;
 }
 
 #[tokio::test]
-async fn without_access_control_a_complete_request_identifies_its_caller() {
+async fn without_access_control_only_connections_with_incomplete_requests_time_out() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.connections_max = 3;
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
 
-    let mut pooled = open(rig.addr, b"").await;
+    let mut pooled = connect_and_send(rig.addr, b"").await;
     assert_pong(&mut pooled).await;
 
     let mut unauthenticated = Vec::new();
@@ -270,9 +279,9 @@ async fn without_access_control_a_complete_request_identifies_its_caller() {
         .into_iter()
         .filter(|bytes| !bytes.is_empty() && !bytes.starts_with(b"PROXY"))
     {
-        unauthenticated.push(open(rig.addr, prefix).await);
+        unauthenticated.push(connect_and_send(rig.addr, prefix).await);
     }
-    let mut unused = open(rig.addr, b"").await;
+    let mut unused = connect_and_send(rig.addr, b"").await;
     assert_eq!(log_out(rig.addr, "any").await, 200);
 
     advance_time(IDENTIFY_TIMEOUT).await;
@@ -292,20 +301,20 @@ async fn without_access_control_a_complete_request_identifies_its_caller() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unauthenticated_buffers_are_limited_but_a_large_request_after_auth_succeeds() {
     let (rig, key) = start_with_access_control(|_| {}).await;
-    let mut small = open(rig.addr, PING).await;
+    let mut small = connect_and_send(rig.addr, PING).await;
 
     // These incomplete requests add up to 40 MB, more than unauthenticated callers may buffer.
     let value = "v".repeat(200_000);
     let unfinished = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000\r\n{value}");
     let mut unauthenticated = Vec::new();
     for _ in 0..200 {
-        unauthenticated.push(open(rig.addr, unfinished.as_bytes()).await);
+        unauthenticated.push(connect_and_send(rig.addr, unfinished.as_bytes()).await);
     }
     assert!(is_closed(&mut unauthenticated[0]).await, "the oldest large request is evicted");
 
     // The same request succeeds after `AUTH`, and the connection with a small buffer is still open.
-    let pipelined = [&auth(&key), unfinished.as_bytes(), b"\r\n"].concat();
-    read_until(&mut open(rig.addr, &pipelined).await, b"+OK\r\n+OK").await;
+    let pipelined = [&auth_command(&key), unfinished.as_bytes(), b"\r\n"].concat();
+    read_until(&mut connect_and_send(rig.addr, &pipelined).await, b"+OK\r\n+OK").await;
     assert_pong(&mut small).await;
     rig.stop().await;
 }
@@ -316,7 +325,7 @@ async fn peer_port_limits_unauthenticated_connections() {
     let addr = rig.status().await.members[0].peer_address.parse().expect("an address");
     let mut unauthenticated = Vec::new();
     for prefix in [&b""[..], b"P"].into_iter().cycle().take(100) {
-        unauthenticated.push(open(addr, prefix).await);
+        unauthenticated.push(connect_and_send(addr, prefix).await);
     }
 
     // The node has evicted the oldest connections.

@@ -60,9 +60,9 @@ impl WaitingNode {
         let app = App::build(config).await.expect("a server");
         let addr = app.client_addr();
         let endpoint = Endpoint::from_shared(format!("http://{addr}"));
-        let (stop, stopped) = oneshot::channel::<()>();
+        let (stop, stop_receiver) = oneshot::channel::<()>();
         let running = tokio::spawn(app.run(async move {
-            let _ = stopped.await;
+            let _ = stop_receiver.await;
         }));
 
         let channel = endpoint.expect("a valid address").connect().await.expect("a connection");
@@ -96,8 +96,8 @@ impl WaitingNode {
 
     async fn stop(self) {
         let _ = self.stop.send(());
-        let ended = tokio::time::timeout(TEST_TIMEOUT, self.running).await;
-        ended.expect("the node stops in time").expect("no panic").expect("a clean shutdown");
+        let join_result = tokio::time::timeout(TEST_TIMEOUT, self.running).await;
+        join_result.expect("the node stops in time").expect("no panic").expect("a clean shutdown");
     }
 }
 
@@ -119,14 +119,16 @@ async fn waiting_node_reports_why_it_is_not_ready_and_refuses_other_calls() {
     }
 
     let mut tenants = TenantServiceClient::new(node.channel.clone());
-    let listed = tenants.list_tenants(with_deadline(admin::ListTenantsRequest::default())).await;
-    assert_not_started(&listed.expect_err("ListTenants needs a cluster"));
-    let added = node.cluster().add_member(with_deadline(admin::AddMemberRequest::default())).await;
-    assert_not_started(&added.expect_err("AddMember needs a cluster"));
+    let list_result =
+        tenants.list_tenants(with_deadline(admin::ListTenantsRequest::default())).await;
+    assert_not_started(&list_result.expect_err("ListTenants needs a cluster"));
+    let add_result =
+        node.cluster().add_member(with_deadline(admin::AddMemberRequest::default())).await;
+    assert_not_started(&add_result.expect_err("AddMember needs a cluster"));
     let mut pipelines = PipelineServiceClient::new(node.channel.clone());
     let requests = tokio_stream::iter([v1::PipelineRequest::default()]);
-    let opened = pipelines.pipeline(requests).await;
-    assert_not_started(&opened.expect_err("Pipeline needs a cluster"));
+    let pipeline_result = pipelines.pipeline(requests).await;
+    assert_not_started(&pipeline_result.expect_err("Pipeline needs a cluster"));
 
     let ready = get(node.addr, "/readyz").await;
     assert_eq!(ready.status, 503);
@@ -141,10 +143,10 @@ async fn a_node_forms_its_cluster_on_request_and_serves_on_the_same_connection()
 
     // A list of initial members must include this node.
     let members = vec!["10.9.9.9:7402".to_owned()];
-    let rejected =
+    let result =
         node.cluster().init_cluster(with_deadline(admin::InitClusterRequest { members })).await;
-    let rejected = Failure::from(&rejected.expect_err("the node is not in the list"));
-    assert_eq!((rejected.code, &*rejected.reason), (Code::InvalidArgument, "INVALID_REQUEST"));
+    let failure = Failure::from(&result.expect_err("the node is not in the list"));
+    assert_eq!((failure.code, &*failure.reason), (Code::InvalidArgument, "INVALID_REQUEST"));
 
     let init = || admin::InitClusterRequest { members: Vec::new() };
     let initialized =
@@ -162,10 +164,14 @@ async fn a_node_forms_its_cluster_on_request_and_serves_on_the_same_connection()
     let again =
         node.cluster().init_cluster(with_deadline(init())).await.expect("a response").into_inner();
     assert_eq!((&again.cluster_id, again.created), (&initialized.cluster_id, false));
-    let others = vec!["10.9.9.9:7402".to_owned()];
-    let others = admin::InitClusterRequest { members: others };
-    let repeated =
-        node.cluster().init_cluster(with_deadline(others)).await.expect("a response").into_inner();
+    let other_members = vec!["10.9.9.9:7402".to_owned()];
+    let other_request = admin::InitClusterRequest { members: other_members };
+    let repeated = node
+        .cluster()
+        .init_cluster(with_deadline(other_request))
+        .await
+        .expect("a response")
+        .into_inner();
     assert_eq!(
         (repeated.cluster_id, repeated.created),
         (initialized.cluster_id, false),
@@ -173,8 +179,9 @@ async fn a_node_forms_its_cluster_on_request_and_serves_on_the_same_connection()
     );
 
     let mut tenants = TenantServiceClient::new(node.channel.clone());
-    let listed = tenants.list_tenants(with_deadline(admin::ListTenantsRequest::default())).await;
-    assert!(listed.expect("the node serves calls").into_inner().tenants.is_empty());
+    let list_result =
+        tenants.list_tenants(with_deadline(admin::ListTenantsRequest::default())).await;
+    assert!(list_result.expect("the node serves calls").into_inner().tenants.is_empty());
     node.stop().await;
 }
 

@@ -58,7 +58,7 @@ impl Watcher {
         message.expect("no error").expect("not ended").response.expect("a response")
     }
 
-    async fn event(&mut self) -> v1::RevocationEvent {
+    async fn next_event(&mut self) -> v1::RevocationEvent {
         match self.next().await {
             Response::Event(event) => event,
             other => panic!("not an event: {other:?}"),
@@ -66,9 +66,12 @@ impl Watcher {
     }
 
     /// Sends a heartbeat request. The node responds with an `Echo` that carries `nonce`.
-    async fn probe(&mut self, nonce: u64) {
+    async fn send_probe(&mut self, nonce: u64) {
         let probe = v1::watch_request::Request::Probe(v1::WatchProbe { nonce });
-        self.requests.send(v1::WatchRequest { request: Some(probe) }).await.expect("an open stream");
+        self.requests
+            .send(v1::WatchRequest { request: Some(probe) })
+            .await
+            .expect("an open stream");
     }
 }
 
@@ -90,50 +93,55 @@ fn position(event: &v1::RevocationEvent) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_are_pushed_immediately_and_precede_a_later_echo() {
+async fn events_are_pushed_at_once_and_before_a_later_heartbeat_response() {
     let rig = Rig::start().await;
     let mut watcher = try_watch(&rig, None).await.expect("watching");
     let mut other = try_watch(&rig, None).await.expect("watching");
 
     let first = revoke_subject(&rig, "alice", 20).await;
-    assert_eq!(position(&watcher.event().await), first, "pushed without a probe");
+    assert_eq!(position(&watcher.next_event().await), first, "pushed without a probe");
 
     // An event from before a probe arrives before the probe's echo.
     let second = revoke_subject(&rig, "bob", 21).await;
-    watcher.probe(7).await;
-    assert_eq!(position(&watcher.event().await), second);
+    watcher.send_probe(7).await;
+    assert_eq!(position(&watcher.next_event().await), second);
     let Response::Echo(echo) = watcher.next().await else { panic!("not an echo") };
     assert!(echo.nonce == 7 && echo.at.expect("a position").position >= second);
 
-    for want in [first, second] {
-        assert_eq!(position(&other.event().await), want, "every watcher receives every event");
+    for expected in [first, second] {
+        assert_eq!(
+            position(&other.next_event().await),
+            expected,
+            "every watcher receives every event"
+        );
     }
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_echo_is_incomplete_until_the_events_of_a_predicate_are_sent() {
+async fn heartbeat_response_is_marked_incomplete_until_a_predicates_events_are_sent() {
     let rig = Rig::start().await;
     let mut watcher = try_watch(&rig, None).await.expect("watching");
 
     // A revocation by region is a predicate, so the node finds its matches in the background.
     let attributes = json!({ "region": "eu" });
-    let new = json!({ "tenant": TENANT, "session": "s", "subject": "a", "attributes": attributes });
-    assert_eq!(call(rig.addr, "/v1/SessionService/CreateSession", &new).await.status, 200);
+    let session =
+        json!({ "tenant": TENANT, "session": "s", "subject": "a", "attributes": attributes });
+    assert_eq!(call(rig.addr, "/v1/SessionService/CreateSession", &session).await.status, 200);
     let revocation = json!({ "tenant": TENANT, "region": "eu" });
     assert_eq!(call(rig.addr, "/v1/RevocationService/RevokeWhere", &revocation).await.status, 200);
 
     // Probe until an echo is complete. The session's event must have arrived by then.
-    let mut events = 0;
-    watcher.probe(1).await;
+    let mut event_count = 0;
+    watcher.send_probe(1).await;
     let echo = loop {
         match watcher.next().await {
-            Response::Echo(echo) if echo.incomplete => watcher.probe(echo.nonce + 1).await,
+            Response::Echo(echo) if echo.incomplete => watcher.send_probe(echo.nonce + 1).await,
             Response::Echo(echo) => break echo,
-            _ => events += 1,
+            _ => event_count += 1,
         }
     };
-    assert_eq!(events, 1);
+    assert_eq!(event_count, 1);
 
     // The horizon, where the retained history of events begins, is set and lies in the past.
     assert!((1..echo.at.expect("a position").at_unix_ms).contains(&echo.horizon_unix_ms));
@@ -153,23 +161,28 @@ async fn watch_resumes_from_a_valid_position_and_refuses_invalid_ones() {
     }
 
     let mut resumed = try_watch(&rig, Some(cursor.clone())).await.expect("a valid position");
-    let first = resumed.event().await;
+    let first = resumed.next_event().await;
     assert_eq!(position(&first), positions[0]);
     let mut later = try_watch(&rig, first.at).await.expect("a valid position");
-    assert_eq!(position(&later.event().await), positions[1], "received events are not sent again");
+    assert_eq!(
+        position(&later.next_event().await),
+        positions[1],
+        "received events are not sent again"
+    );
 
     // A position is refused if it belongs to another cluster, is too old, or lies in the future.
     let reason = |status: Status| Failure::from(&status).reason.into_owned();
-    let refused = |from| {
+    let expect_watch_error = |from| {
         let rig = &rig;
         async move { try_watch(rig, Some(from)).await.err().expect("refused") }
     };
     let other_cluster = v1::FeedPosition { cluster_id: Bytes::from(vec![9; 16]), ..cursor.clone() };
-    assert_eq!(reason(refused(other_cluster).await), "WRONG_CLUSTER");
-    let old = v1::FeedPosition { at_unix_ms: cursor.at_unix_ms - 24 * 60 * 60 * 1_000, ..cursor };
-    assert_eq!(reason(refused(old.clone()).await), "COMPACTED");
-    let beyond = v1::FeedPosition { position: u64::MAX, at_unix_ms: u64::MAX / 2, ..old };
-    assert_eq!(reason(refused(beyond).await), "INVALID_REQUEST");
+    assert_eq!(reason(expect_watch_error(other_cluster).await), "WRONG_CLUSTER");
+    let too_old =
+        v1::FeedPosition { at_unix_ms: cursor.at_unix_ms - 24 * 60 * 60 * 1_000, ..cursor };
+    assert_eq!(reason(expect_watch_error(too_old.clone()).await), "COMPACTED");
+    let in_future = v1::FeedPosition { position: u64::MAX, at_unix_ms: u64::MAX / 2, ..too_old };
+    assert_eq!(reason(expect_watch_error(in_future).await), "INVALID_REQUEST");
     rig.stop().await;
 }
 
@@ -185,16 +198,16 @@ async fn watch_start_errors_follow_the_documented_precedence() {
     };
     let this_cluster =
         v1::FeedPosition { cluster_id: cursor.cluster_id.clone(), ..other_cluster.clone() };
-    let known = v1::FeedPosition { position: cursor.position, ..this_cluster.clone() };
-    let faults = [
+    let too_old = v1::FeedPosition { position: cursor.position, ..this_cluster.clone() };
+    let cases = [
         ("", other_cluster.clone(), "INVALID_REQUEST"),
         ("nobody", other_cluster, "WRONG_CLUSTER"),
         ("nobody", this_cluster.clone(), "NOT_FOUND"),
         (TENANT, this_cluster, "INVALID_REQUEST"),
-        (TENANT, known, "COMPACTED"),
+        (TENANT, too_old, "COMPACTED"),
     ];
 
-    for (tenant, from, reason) in faults {
+    for (tenant, from, reason) in cases {
         let refused = try_watch_over(rig.channel.clone(), tenant, Some(from)).await;
         let failure = Failure::from(&refused.err().expect(reason));
         assert_eq!(failure.reason, reason, "{tenant:?}: {failure}");
@@ -217,18 +230,18 @@ async fn snapshot_returns_active_revocations_and_a_resume_position() {
     let request = v1::SnapshotRevocationsRequest { tenant: TENANT.to_owned() };
     let mut parts = client.snapshot_revocations(request).await.expect("a response").into_inner();
     let mut received = Vec::new();
-    let mut complete = None;
+    let mut resume_position = None;
     while let Some(part) = parts.message().await.expect("no error") {
-        assert!(complete.is_none(), "only the last part has `complete_at`");
+        assert!(resume_position.is_none(), "only the last part has `complete_at`");
         received.extend(part.events.iter().map(position));
-        complete = part.complete_at;
+        resume_position = part.complete_at;
     }
     assert_eq!(received, revoked);
 
     // A watch from the snapshot's position begins with the next revocation.
-    let mut watcher = try_watch(&rig, complete).await.expect("a valid position");
+    let mut watcher = try_watch(&rig, resume_position).await.expect("a valid position");
     let next = revoke_subject(&rig, "later", 200).await;
-    assert_eq!(position(&watcher.event().await), next);
+    assert_eq!(position(&watcher.next_event().await), next);
     rig.stop().await;
 }
 
@@ -237,8 +250,8 @@ async fn a_server_that_stops_notifies_its_watchers() {
     let mut rig = Rig::start().await;
     let mut watcher = try_watch(&rig, None).await.expect("watching");
     rig.request_stop();
-    let ended = timeout(TEST_TIMEOUT, watcher.responses.message()).await.expect("in time");
-    let failure = Failure::from(&ended.expect_err("the stream ends with an error"));
+    let last_message = timeout(TEST_TIMEOUT, watcher.responses.message()).await.expect("in time");
+    let failure = Failure::from(&last_message.expect_err("the stream ends with an error"));
     assert_eq!(failure.reason, "SHUTTING_DOWN");
     drop(watcher);
     rig.stop().await;
@@ -291,7 +304,7 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     let read_all = async {
         let mut positions = Vec::new();
         for _ in 0..REVOCATIONS {
-            positions.push(position(&eager.event().await));
+            positions.push(position(&eager.next_event().await));
         }
         positions
     };
@@ -307,13 +320,13 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
 
     // The idle watcher receives the buffered events in order and without gaps, and then the error.
     let mut received = Vec::new();
-    let mut last = cursor;
-    let cut_off = loop {
+    let mut last_position = cursor;
+    let failure = loop {
         match timeout(TEST_TIMEOUT, idle.responses.message()).await.expect("in time") {
             Ok(Some(message)) => match message.response {
                 Some(Response::Event(event)) => {
                     received.push(position(&event));
-                    last = event.at.expect("a position");
+                    last_position = event.at.expect("a position");
                 }
                 other => panic!("not an event: {other:?}"),
             },
@@ -322,7 +335,7 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
         }
     };
 
-    assert_eq!(cut_off.reason, "SLOW_CONSUMER");
+    assert_eq!(failure.reason, "SLOW_CONSUMER");
     assert!(
         !received.is_empty() && received.len() < revoked.len(),
         "{} of {}",
@@ -332,9 +345,9 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     assert_eq!(received[..], revoked[..received.len()]);
 
     // Resuming from the last received position yields the remaining events.
-    let mut resumed = try_watch(&rig, Some(last)).await.expect("a valid position");
-    for want in &revoked[received.len()..] {
-        assert_eq!(position(&resumed.event().await), *want);
+    let mut resumed = try_watch(&rig, Some(last_position)).await.expect("a valid position");
+    for expected in &revoked[received.len()..] {
+        assert_eq!(position(&resumed.next_event().await), *expected);
     }
     rig.stop().await;
 }
@@ -355,9 +368,9 @@ async fn one_feed_read_serves_a_thousand_watchers() {
 
     let before = metric(&rig, "jeton_feed_reads_total").await;
     let event_position = |event: v1::RevocationEvent| position(&event);
-    let want = revoke_subject(&rig, "alice", 20).await;
+    let expected = revoke_subject(&rig, "alice", 20).await;
     for watcher in &mut watchers {
-        assert_eq!(event_position(watcher.event().await), want);
+        assert_eq!(event_position(watcher.next_event().await), expected);
     }
 
     // One feed read serves all watchers. A race with the revocation can add a second read.

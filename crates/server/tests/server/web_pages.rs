@@ -62,9 +62,10 @@ async fn cross_origin_and_dns_rebinding_requests_are_refused() {
     }
 
     // gRPC reports the refusal as status 7, `PERMISSION_DENIED`.
-    let grpc = "Origin: http://pages.example:7401\r\nContent-Type: application/grpc";
+    let grpc_headers = "Origin: http://pages.example:7401\r\nContent-Type: application/grpc";
     let response =
-        send_request(&rig, "POST /jeton.admin.v1.AccessService/WhoAmI", rebound_host, grpc).await;
+        send_request(&rig, "POST /jeton.admin.v1.AccessService/WhoAmI", rebound_host, grpc_headers)
+            .await;
     assert_eq!(response.header("grpc-status"), Some("7"), "{response:?}");
     rig.stop().await;
 }

@@ -182,7 +182,7 @@ impl MemDisk {
     /// If there is no such file.
     pub fn damage(&self, path: &Path, change: impl Fn(&mut Vec<u8>)) {
         let state = &mut *self.state.lock();
-        let inode = state.file(path).unwrap_or_else(|| panic!("no file {}", path.display()));
+        let inode = state.find_inode(path).unwrap_or_else(|| panic!("no file {}", path.display()));
         change(&mut state.inodes[inode].content);
         change(&mut state.inodes[inode].synced);
     }
@@ -191,7 +191,7 @@ impl MemDisk {
     #[must_use]
     pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
         let state = self.state.lock();
-        state.file(path).map(|inode| state.inodes[inode].content.clone())
+        state.find_inode(path).map(|inode| state.inodes[inode].content.clone())
     }
 
     /// Returns an independent copy of this disk, with all of its content synced.
@@ -214,7 +214,7 @@ impl MemDisk {
         copy
     }
 
-    fn file(&self, inode: usize, epoch: u64) -> Arc<dyn DiskFile> {
+    fn file_handle(&self, inode: usize, epoch: u64) -> Arc<dyn DiskFile> {
         Arc::new(MemFile { state: Arc::clone(&self.state), inode, epoch })
     }
 }
@@ -245,8 +245,8 @@ impl Disk for MemDisk {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let state = self.state.lock();
-        let inode = state.file(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(self.file(inode, state.epoch))
+        let inode = state.find_inode(path).ok_or(io::ErrorKind::NotFound)?;
+        Ok(self.file_handle(inode, state.epoch))
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -259,7 +259,7 @@ impl Disk for MemDisk {
         let inode = state.inodes.len();
         state.inodes.push(Inode::default());
         state.update_names(vec![(path.to_owned(), Some(Node::File(inode)))])?;
-        Ok(self.file(inode, state.epoch))
+        Ok(self.file_handle(inode, state.epoch))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -268,13 +268,13 @@ impl Disk for MemDisk {
             return Err(io::Error::other("renames stay within one directory"));
         }
 
-        let inode = state.file(from).ok_or(io::ErrorKind::NotFound)?;
+        let inode = state.find_inode(from).ok_or(io::ErrorKind::NotFound)?;
         state.update_names(vec![(from.to_owned(), None), (to.to_owned(), Some(Node::File(inode)))])
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.file(path).ok_or(io::ErrorKind::NotFound)?;
+        state.find_inode(path).ok_or(io::ErrorKind::NotFound)?;
         state.update_names(vec![(path.to_owned(), None)])
     }
 
@@ -359,16 +359,16 @@ impl State {
 
         // A path is lost if one of its parent directories was lost.
         let names = &self.names_synced;
-        let reachable = |path: &Path| {
+        let is_reachable = |path: &Path| {
             path.ancestors().skip(1).all(|dir| is_root(dir) || names.get(dir) == Some(&Node::Dir))
         };
-        let found = names.iter().filter(|(path, _)| reachable(path));
-        self.names = found.map(|(path, node)| (path.clone(), *node)).collect();
+        let surviving_names = names.iter().filter(|(path, _)| is_reachable(path));
+        self.names = surviving_names.map(|(path, node)| (path.clone(), *node)).collect();
         self.names_synced = self.names.clone();
     }
 
     /// Returns the inode of the file at `path`, if there is one.
-    fn file(&self, path: &Path) -> Option<usize> {
+    fn find_inode(&self, path: &Path) -> Option<usize> {
         match self.names.get(path) {
             Some(Node::File(inode)) => Some(*inode),
             _ => None,
@@ -524,17 +524,17 @@ fn write(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 
 /// Splits a write at sector boundaries.
 fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
-    let mut done = 0;
+    let mut consumed = 0;
     std::iter::from_fn(move || {
-        let rest = bytes.len() - done;
-        if rest == 0 {
+        let remaining = bytes.len() - consumed;
+        if remaining == 0 {
             return None;
         }
 
-        let start = offset + done;
-        let piece = rest.min(SECTOR_BYTES - start % SECTOR_BYTES);
-        done += piece;
-        Some((start, &bytes[done - piece..done]))
+        let start = offset + consumed;
+        let piece_len = remaining.min(SECTOR_BYTES - start % SECTOR_BYTES);
+        consumed += piece_len;
+        Some((start, &bytes[consumed - piece_len..consumed]))
     })
 }
 

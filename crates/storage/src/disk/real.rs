@@ -83,8 +83,8 @@ fn free_in_steps(file: &File, dir: &Path) -> io::Result<()> {
     // Make the unlink durable first, or a power loss could bring back a half-truncated file.
     RealDisk.sync_dir(dir)?;
 
-    for pieces in (0..metadata.len().div_ceil(TRUNCATE_STEP_BYTES)).rev() {
-        if file.set_len(pieces * TRUNCATE_STEP_BYTES).and_then(|()| file.sync_data()).is_err() {
+    for steps_left in (0..metadata.len().div_ceil(TRUNCATE_STEP_BYTES)).rev() {
+        if file.set_len(steps_left * TRUNCATE_STEP_BYTES).and_then(|()| file.sync_data()).is_err() {
             // Ignore the error: the file system frees the remaining blocks when the file is closed.
             break;
         }
@@ -231,15 +231,15 @@ impl DiskFile for RealFile {
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
         let mut offset = self.len()?;
-        let mut synced = offset;
+        let mut synced_offset = offset;
         while offset < len {
-            let piece = (len - offset).min(ZEROS.len() as u64);
-            self.0.write_all_at(&ZEROS[..piece as usize], offset)?;
-            offset += piece;
+            let piece_len = (len - offset).min(ZEROS.len() as u64);
+            self.0.write_all_at(&ZEROS[..piece_len as usize], offset)?;
+            offset += piece_len;
 
-            if offset - synced >= super::UNSYNCED_BYTES_MAX {
+            if offset - synced_offset >= super::UNSYNCED_BYTES_MAX {
                 self.sync()?;
-                synced = offset;
+                synced_offset = offset;
             }
         }
         Ok(())

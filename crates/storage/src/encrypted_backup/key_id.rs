@@ -11,7 +11,7 @@ use std::{fmt, io};
 
 use jeton_core::text::hex;
 
-use super::{BOUND_BYTES, Passphrase, cipher_error, starts_sealed};
+use super::{KDF_HEADER_BYTES, Passphrase, cipher_error, has_encryption_magic};
 
 const SALT_PREFIX: &[u8] = b"key:";
 /// The scrypt cost of deriving an id. It makes testing a guessed key against the id as slow as
@@ -37,7 +37,7 @@ impl KeyId {
     /// Extracts the key id from an encrypted file's header, if it has one.
     #[must_use]
     pub fn from_header(header: &[u8]) -> Option<Self> {
-        let salt = header.get(BOUND_BYTES - 32..).filter(|_| starts_sealed(header))?;
+        let salt = header.get(KDF_HEADER_BYTES - 32..).filter(|_| has_encryption_magic(header))?;
         salt.strip_prefix(SALT_PREFIX)?.first_chunk().copied().map(Self)
     }
 

@@ -89,8 +89,8 @@ impl KeyChange {
 
         if let Some(operator) = &self.operator.current {
             // Keep only the newest data key, and mark the directory as fully encrypted.
-            let file = KeysFile { keys: self.keyring.keys[..1].to_vec(), has_proof: true };
-            file.write(&self.dir, operator, self.operator.cost, self.keyring.random.draw())?;
+            let file = KeysFile { keys: self.keyring.keys[..1].to_vec(), is_fully_encrypted: true };
+            file.write(&self.dir, operator, self.operator.cost, self.keyring.random.next_bytes())?;
             self.keyring.refuse_plaintext();
         } else {
             // Encryption was turned off, so `KEYS` is no longer needed.

@@ -207,15 +207,15 @@ impl Encoding {
         }
 
         // Compute the length of the plaintext from the length of the file.
-        let body = end - FILE_HEADER_BYTES as u64;
-        let sealed = SEALED_CHUNK_BYTES as u64;
+        let body_len = end - FILE_HEADER_BYTES as u64;
+        let sealed_chunk_len = SEALED_CHUNK_BYTES as u64;
         // A truncated last chunk may be shorter than its nonce and tag. Count it as at least one
         // byte, so that reading it fails instead of looking like the end of the file.
-        let rest = match body % sealed {
+        let partial_chunk_len = match body_len % sealed_chunk_len {
             0 => 0,
             rest => rest.saturating_sub(SEAL_BYTES as u64).max(1),
         };
-        let len = body / sealed * CHUNK_BYTES as u64 + rest;
+        let len = body_len / sealed_chunk_len * CHUNK_BYTES as u64 + partial_chunk_len;
         Ok(Self::Encrypted(Chunks {
             id,
             cipher: keyring.cipher(&id)?,
@@ -248,27 +248,28 @@ impl Chunks {
     /// Decrypts the plaintext range `from..to`, which must not be empty.
     fn read(&self, file: &dyn DiskFile, from: u64, to: u64) -> io::Result<Vec<u8>> {
         let chunk_bytes = CHUNK_BYTES as u64;
-        let first = from / chunk_bytes;
+        let first_chunk = from / chunk_bytes;
         let end_chunk = to.div_ceil(chunk_bytes);
-        let start = chunk_offset(first);
+        let start = chunk_offset(first_chunk);
         let end = chunk_offset(end_chunk).min(self.end);
         let mut sealed = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
         file.read_exact_at(&mut sealed, start)?;
 
-        let mut content = Vec::with_capacity((to - first * chunk_bytes) as usize);
-        for (index, chunk) in (first..).zip(sealed.chunks_mut(SEALED_CHUNK_BYTES)) {
-            let opened = self.cipher.open(&index.to_be_bytes(), chunk).ok_or_else(|| {
-                let from = chunk_offset(index);
-                let to = chunk_offset(index + 1).min(self.end);
-                let message =
-                    format!("bytes {from} to {to} of {} are damaged or altered", self.end);
-                io::Error::new(io::ErrorKind::InvalidData, message)
-            })?;
-            content.extend_from_slice(&chunk[opened]);
+        let mut content = Vec::with_capacity((to - first_chunk * chunk_bytes) as usize);
+        for (index, chunk) in (first_chunk..).zip(sealed.chunks_mut(SEALED_CHUNK_BYTES)) {
+            let plaintext_range =
+                self.cipher.open(&index.to_be_bytes(), chunk).ok_or_else(|| {
+                    let from = chunk_offset(index);
+                    let to = chunk_offset(index + 1).min(self.end);
+                    let message =
+                        format!("bytes {from} to {to} of {} are damaged or altered", self.end);
+                    io::Error::new(io::ErrorKind::InvalidData, message)
+                })?;
+            content.extend_from_slice(&chunk[plaintext_range]);
         }
 
         // Trim the decrypted chunks to the requested range.
-        content.drain(..(from - first * chunk_bytes) as usize);
+        content.drain(..(from - first_chunk * chunk_bytes) as usize);
         content.truncate((to - from) as usize);
         Ok(content)
     }

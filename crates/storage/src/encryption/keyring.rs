@@ -65,7 +65,7 @@ impl DataKey {
 
     /// Derives the marker that is appended to `KEYS` once all files are encrypted. The marker has
     /// the form of a data key, so release 0.2.0 accepts it as an earlier key that no file uses.
-    pub(super) fn proof(&self) -> Self {
+    pub(super) fn fully_encrypted_marker(&self) -> Self {
         Self::new(derive(&self.0, b"jeton/no-clear-files/1", &[]))
     }
 
@@ -86,7 +86,7 @@ impl Random {
         Self { seed: Zeroizing::new(seed), counter: AtomicU64::new(0) }
     }
 
-    pub(super) fn draw<const N: usize>(&self) -> [u8; N] {
+    pub(super) fn next_bytes<const N: usize>(&self) -> [u8; N] {
         let counter = self.counter.fetch_add(1, Ordering::Relaxed);
         derive(&self.seed, b"jeton/random/1", &counter.to_be_bytes())
     }
@@ -144,40 +144,40 @@ impl Keyring {
     /// Generates the id and cipher for a new file. Returns `None` if encryption is off.
     pub(crate) fn new_file(&self) -> Option<(FileId, FileCipher)> {
         let (key, id) = self.keys.first().zip(self.ids.first()).filter(|_| self.encrypts)?;
-        let mut file = FileId::default();
-        file[..8].copy_from_slice(id);
-        file[8..].copy_from_slice(&self.random.draw::<20>());
-        Some((file, self.derive_cipher(key, &file)))
+        let mut file_id = FileId::default();
+        file_id[..8].copy_from_slice(id);
+        file_id[8..].copy_from_slice(&self.random.next_bytes::<20>());
+        Some((file_id, self.derive_cipher(key, &file_id)))
     }
 
     /// Returns the cipher of an existing file.
     ///
     /// # Errors
     /// `InvalidData` if the file was encrypted with a data key that is not in the ring.
-    pub(crate) fn cipher(&self, file: &FileId) -> io::Result<FileCipher> {
-        let key = self.ids.iter().zip(&self.keys).find(|(id, _)| file.starts_with(&id[..]));
+    pub(crate) fn cipher(&self, file_id: &FileId) -> io::Result<FileCipher> {
+        let key = self.ids.iter().zip(&self.keys).find(|(id, _)| file_id.starts_with(&id[..]));
         let (_, key) = key.ok_or_else(|| {
             let message = "it is encrypted with a key that this directory doesn't have";
             io::Error::new(io::ErrorKind::InvalidData, message)
         })?;
-        Ok(self.derive_cipher(key, file))
+        Ok(self.derive_cipher(key, file_id))
     }
 
-    fn derive_cipher(&self, key: &DataKey, file: &FileId) -> FileCipher {
-        let secret = Zeroizing::new(derive::<32>(key.secret(), b"jeton/file/1", file));
+    fn derive_cipher(&self, key: &DataKey, file_id: &FileId) -> FileCipher {
+        let secret = Zeroizing::new(derive::<32>(key.secret(), b"jeton/file/1", file_id));
         let key = UnboundKey::new(&AES_256_GCM, &secret[..]).expect("a valid AES-256 key length");
         FileCipher {
             key: LessSafeKey::new(key),
-            nonce_prefix: self.random.draw(),
+            nonce_prefix: self.random.next_bytes(),
             nonce_counter: AtomicU64::new(0),
         }
     }
 
     /// Returns whether a file's data key differs from that of new files. Pass `None` for a
     /// plaintext file.
-    pub(crate) fn is_outdated(&self, file: Option<&FileId>) -> bool {
+    pub(crate) fn is_outdated(&self, file_id: Option<&FileId>) -> bool {
         let current = self.ids.first().filter(|_| self.encrypts);
-        current.map(|id| &id[..]) != file.map(|file| &file[..8])
+        current.map(|id| &id[..]) != file_id.map(|file_id| &file_id[..8])
     }
 }
 
@@ -206,11 +206,15 @@ impl FileCipher {
         nonce[8..].copy_from_slice(&counter.to_be_bytes());
 
         out.extend_from_slice(&nonce);
-        let from = out.len();
+        let ciphertext_start = out.len();
         out.extend_from_slice(plaintext);
         let nonce = Nonce::assume_unique_for_key(nonce);
-        let sealed = self.key.seal_in_place_separate_tag(nonce, Aad::from(aad), &mut out[from..]);
-        out.extend_from_slice(sealed.expect("a chunk is below AES-GCM's 64 GiB limit").as_ref());
+        let tag = self.key.seal_in_place_separate_tag(
+            nonce,
+            Aad::from(aad),
+            &mut out[ciphertext_start..],
+        );
+        out.extend_from_slice(tag.expect("a chunk is below AES-GCM's 64 GiB limit").as_ref());
     }
 
     /// Decrypts `sealed` in place, and returns the range of the plaintext. Returns `None` if the

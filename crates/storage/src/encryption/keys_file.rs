@@ -28,7 +28,7 @@ pub(super) struct KeysFile {
     pub(super) keys: Vec<DataKey>,
     /// Whether all files had been encrypted when `KEYS` was written. If so, the node did not write
     /// any plaintext file that is found in the directory.
-    pub(super) has_proof: bool,
+    pub(super) is_fully_encrypted: bool,
 }
 
 impl KeysFile {
@@ -57,11 +57,11 @@ impl KeysFile {
                 Ok(content) => {
                     let keys = Self::decode(&Zeroizing::new(content));
                     // Authentic content that can't be decoded must come from a newer release.
-                    let newer = || EncryptionError::Damaged {
+                    let newer_format_error = || EncryptionError::Damaged {
                         file: path.clone(),
                         source: SealedError::Newer { version: u16::from(VERSION) + 1 },
                     };
-                    return Ok(Some((keys.ok_or_else(newer)?, key)));
+                    return Ok(Some((keys.ok_or_else(newer_format_error)?, key)));
                 }
                 Err(SealedError::Passphrase) => {}
                 Err(SealedError::Io(source)) => return Err(io_error("read", &path)(source)),
@@ -74,15 +74,17 @@ impl KeysFile {
     fn decode(content: &[u8]) -> Option<Self> {
         let (version, keys) = content.split_first()?;
         let (keys, rest) = keys.as_chunks::<KEY_BYTES>();
-        let (last, before) =
+        let (last_entry, earlier_entries) =
             keys.split_last().filter(|_| *version == VERSION && rest.is_empty())?;
 
         // The last entry is either the oldest data key, or the marker of a fully encrypted
         // directory. Compare it with the marker of every key, not only the first: release 0.2.0 may
         // have added a new key without updating the marker.
-        let has_proof = before.iter().any(|key| DataKey::new(*key).proof().secret() == last);
-        let keys = if has_proof { before } else { keys };
-        Some(Self { keys: keys.iter().copied().map(DataKey::new).collect(), has_proof })
+        let is_fully_encrypted = earlier_entries
+            .iter()
+            .any(|key| DataKey::new(*key).fully_encrypted_marker().secret() == last_entry);
+        let keys = if is_fully_encrypted { earlier_entries } else { keys };
+        Some(Self { keys: keys.iter().copied().map(DataKey::new).collect(), is_fully_encrypted })
     }
 
     /// Replaces the file, durably and atomically. `salt` must be random.
@@ -94,7 +96,11 @@ impl KeysFile {
         salt: [u8; 32],
     ) -> Result<(), EncryptionError> {
         let mut content = Zeroizing::new(vec![VERSION]);
-        let proof = self.keys.first().filter(|_| self.has_proof).map(DataKey::proof);
+        let proof = self
+            .keys
+            .first()
+            .filter(|_| self.is_fully_encrypted)
+            .map(DataKey::fully_encrypted_marker);
         self.keys.iter().chain(&proof).for_each(|key| content.extend_from_slice(key.secret()));
 
         let path = dir.path().join(KEYS);

@@ -69,10 +69,10 @@ impl History {
             self.recover()?;
         }
 
-        for name in self.list_days()? {
-            let is_due = all || !RealDisk.exists(&self.path(name).join(COMPACT_MARKER))?;
-            if is_due && !self.compaction_queue.contains(&name) {
-                self.compaction_queue.push_back(name);
+        for day_id in self.list_days()? {
+            let is_due = all || !RealDisk.exists(&self.path(day_id).join(COMPACT_MARKER))?;
+            if is_due && !self.compaction_queue.contains(&day_id) {
+                self.compaction_queue.push_back(day_id);
             }
         }
         Ok(!self.compaction_queue.is_empty())
@@ -85,14 +85,14 @@ impl History {
     /// Any I/O error, after which the remaining days must be queued again. If the disk is too full
     /// for the copy, the day is removed, because overwritten values must not stay on disk.
     pub fn compact(&mut self, recode: impl Fn(Entry) -> Option<Entry>) -> io::Result<bool> {
-        let Some(&name) = self.compaction_queue.front() else { return Ok(false) };
-        match self.copy_batch(name, recode) {
+        let Some(&day_id) = self.compaction_queue.front() else { return Ok(false) };
+        match self.copy_batch(day_id, recode) {
             Ok(true) => {}
-            Ok(false) => self.compaction_queue.retain(|planned| *planned != name),
+            Ok(false) => self.compaction_queue.retain(|planned| *planned != day_id),
             Err(error) => {
                 self.abandon_compaction();
                 if disk::is_full(&error) {
-                    self.discard_failed(name);
+                    self.discard_failed(day_id);
                 }
                 return Err(error);
             }
@@ -103,10 +103,10 @@ impl History {
     /// Copies one batch of a day. Returns whether more entries may remain.
     fn copy_batch(
         &mut self,
-        name: DayId,
+        day_id: DayId,
         recode: impl Fn(Entry) -> Option<Entry>,
     ) -> io::Result<bool> {
-        if self.failed.contains(&name) || !RealDisk.exists(&self.path(name))? {
+        if self.failed.contains(&day_id) || !RealDisk.exists(&self.path(day_id))? {
             self.abandon_copy();
             return Ok(false);
         }
@@ -115,79 +115,79 @@ impl History {
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
 
-        let from = self.copy.as_ref().map(|copy| copy.cursor.clone()).unwrap_or_default();
-        let found: Vec<Entry> = self.with_database(name, move |db| {
-            let found = db.range(from..).take(COPY_BATCH_ENTRIES);
-            found.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
+        let cursor = self.copy.as_ref().map(|copy| copy.cursor.clone()).unwrap_or_default();
+        let batch: Vec<Entry> = self.with_database(day_id, move |db| {
+            let batch = db.range(cursor..).take(COPY_BATCH_ENTRIES);
+            batch.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
         })?;
 
         let mut copy = match self.copy.take() {
             Some(copy) => copy,
             None => {
-                remove_dir(&self.copy_path(name))?;
+                remove_dir(&self.copy_path(day_id))?;
                 // `true` configures the database for frequent writes.
-                let db = Database::new(self.copy_path(name), true, self.timeout);
-                DayCopy { source: name, db, cursor: Vec::new(), is_compact: true }
+                let db = Database::new(self.copy_path(day_id), true, self.timeout);
+                DayCopy { source: day_id, db, cursor: Vec::new(), is_compact: true }
             }
         };
 
         // An empty batch means that the copy is complete.
-        let Some((last, _)) = found.last() else {
+        let Some((last_key, _)) = batch.last() else {
             return self.install_copy(copy).map(|()| false);
         };
         // Appending a zero byte gives the smallest key after `last_key`.
-        copy.cursor = [&last[..], &[0]].concat();
+        copy.cursor = [&last_key[..], &[0]].concat();
 
         let recode =
             |entry: Entry| if entry.0 == DAY_START_KEY { Some(entry) } else { recode(entry) };
-        let entries = found.into_iter().filter_map(recode).collect();
-        let copied = copy.db.call(self.timeout, move |db| apply(db, entries, Vec::new()));
+        let entries = batch.into_iter().filter_map(recode).collect();
+        let write_result = copy.db.call(self.timeout, move |db| apply(db, entries, Vec::new()));
         self.copy = Some(copy);
-        copied.map(|()| true)
+        write_result.map(|()| true)
     }
 
     /// Replaces a day's database with its finished copy.
     fn install_copy(&mut self, mut copy: DayCopy) -> io::Result<()> {
         let day = self.path(copy.source);
-        let new = self.copy_path(copy.source);
-        let old = day.with_extension("old");
+        let new_path = self.copy_path(copy.source);
+        let old_path = day.with_extension("old");
 
-        let mut replace = || {
+        let mut move_original_aside = || {
             copy.db.call(self.timeout, |db| db.flush().map(drop))?;
             copy.db.close();
-            self.open.remove(&copy.source);
+            self.open_databases.remove(&copy.source);
             if copy.is_compact {
-                RealDisk.open_or_create(&new.join(COMPACT_MARKER))?;
+                RealDisk.open_or_create(&new_path.join(COMPACT_MARKER))?;
             }
-            RealDisk.sync_dir(&new)?;
-            RealDisk.rename(&day, &old)?;
+            RealDisk.sync_dir(&new_path)?;
+            RealDisk.rename(&day, &old_path)?;
             RealDisk.sync_dir(&self.dir)
         };
 
         // `recover` finishes the swap. If the original was not moved, it removes the copy instead.
-        let replaced = replace();
+        let move_result = move_original_aside();
         drop(copy);
-        replaced.and(self.recover())
+        move_result.and(self.recover())
     }
 
     /// Creates a day's directory, with the marker file that shows that it needs no compaction.
-    pub(super) fn create_day(&self, name: DayId) -> io::Result<()> {
-        RealDisk.create_dir_all(&self.path(name))?;
-        RealDisk.open_or_create(&self.path(name).join(COMPACT_MARKER)).map(drop)
+    pub(super) fn create_day(&self, day_id: DayId) -> io::Result<()> {
+        RealDisk.create_dir_all(&self.path(day_id))?;
+        RealDisk.open_or_create(&self.path(day_id).join(COMPACT_MARKER)).map(drop)
     }
 
     /// Durably records that values of a day are about to be overwritten.
-    pub(super) fn mark_for_compaction(&mut self, name: DayId) -> io::Result<()> {
-        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == name) {
+    pub(super) fn mark_for_compaction(&mut self, day_id: DayId) -> io::Result<()> {
+        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == day_id) {
             copy.is_compact = false;
         }
-        disk::remove_if_exists(&RealDisk, &self.path(name).join(COMPACT_MARKER))?;
-        RealDisk.sync_dir(&self.path(name))
+        disk::remove_if_exists(&RealDisk, &self.path(day_id).join(COMPACT_MARKER))?;
+        RealDisk.sync_dir(&self.path(day_id))
     }
 
     /// Mirrors a write to the day's copy, if there is one. If that fails, the copy starts over.
-    pub(super) fn write_copy(&mut self, name: DayId, entries: &[Entry], removed: &[Vec<u8>]) {
-        let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == name) else { return };
+    pub(super) fn write_copy(&mut self, day_id: DayId, entries: &[Entry], removed: &[Vec<u8>]) {
+        let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == day_id) else { return };
         let entries = entries.to_vec();
         let removed = removed.to_vec();
         if copy.db.call(self.timeout, move |db| apply(db, entries, removed)).is_err() {
@@ -210,13 +210,13 @@ impl History {
     }
 
     fn abandon_copy(&mut self) {
-        let Some(name) = self.copy.take().map(|copy| copy.source) else { return };
+        let Some(day_id) = self.copy.take().map(|copy| copy.source) else { return };
         // If this fails, the next `plan_compaction` removes the directory.
-        let _ = RealDisk.remove_dir_all(&self.copy_path(name));
+        let _ = RealDisk.remove_dir_all(&self.copy_path(day_id));
     }
 
-    fn copy_path(&self, name: DayId) -> PathBuf {
-        self.path(name).with_extension("new")
+    fn copy_path(&self, day_id: DayId) -> PathBuf {
+        self.path(day_id).with_extension("new")
     }
 }
 

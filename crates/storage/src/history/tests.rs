@@ -66,8 +66,8 @@ fn expired_days_are_removed() {
     assert_eq!(history.list_days().expect("the days"), [(20_002, 0), (20_003, 0)]);
 
     // A rewritten value survives a restart.
-    let newer = |(_, value): &Entry| (value == &[2]).then(|| b"changed".to_vec());
-    history.rewrite(&[b"a".to_vec()], newer).expect("rewrite succeeds");
+    let change_value = |(_, value): &Entry| (value == &[2]).then(|| b"changed".to_vec());
+    history.rewrite(&[b"a".to_vec()], change_value).expect("rewrite succeeds");
     drop(history);
     let mut history = open_history(&dir, 2);
     assert_eq!(find_values(&mut history, b"a").0, [vec![3], b"changed".to_vec()]);
@@ -99,8 +99,8 @@ fn oldest_days_are_removed_when_disk_space_is_low() {
     // A shortage that can't be met removes all earlier days, and the write fails.
     shortage.store(u64::MAX, Ordering::Relaxed);
     let maintenance_at = maintenance_at.plus(MAINTENANCE_INTERVAL);
-    let refused = put(&mut history, maintenance_at, b"c", b"c").expect_err("the disk is full");
-    assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
+    let error = put(&mut history, maintenance_at, b"c", b"c").expect_err("the disk is full");
+    assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert_eq!(
         find_values(&mut history, b"a"),
         (vec![vec![3]], Some(days_later(3))),
@@ -138,7 +138,7 @@ fn transient_os_error_does_not_remove_a_day() {
 }
 
 #[test]
-fn one_pass_changes_the_entries_of_many_prefixes() {
+fn rewrite_handles_more_prefixes_than_fit_in_one_batch() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 2);
     let keys: Vec<_> = (0..=u8::MAX).map(|index| vec![0, index]).collect();
@@ -149,7 +149,7 @@ fn one_pass_changes_the_entries_of_many_prefixes() {
 
     let prefixes: Vec<_> = (0..200_u8).map(|index| vec![0, index]).collect();
     history.rewrite(&prefixes, |_| Some(b"new".to_vec())).expect("rewrite succeeds");
-    assert_eq!(history.open.len(), 1, "only today stays open");
+    assert_eq!(history.open_databases.len(), 1, "only today stays open");
     assert_eq!(find_values(&mut history, &[0, 199]).0, [b"new", b"new"]);
     assert_eq!(find_values(&mut history, &[0, 200]).0, [b"old", b"old"]);
 }
@@ -179,9 +179,9 @@ fn database_that_times_out_is_recreated() {
     // Block a call on the current day's database until it times out.
     let today = history.today.expect("a day");
     history.timeout = Duration::from_millis(50);
-    let (unblock, release) = sync_channel::<()>(0);
-    let hung = history.with_database(today, move |_| Ok(release.recv().is_ok()));
-    assert_eq!(hung.expect_err("a timeout").to_string(), "sled timed out");
+    let (unblock, unblock_receiver) = sync_channel::<()>(0);
+    let result = history.with_database(today, move |_| Ok(unblock_receiver.recv().is_ok()));
+    assert_eq!(result.expect_err("a timeout").to_string(), "sled timed out");
     history.timeout = DATABASE_TIMEOUT;
     assert_eq!(find_values(&mut history, b"a").0, [b"0"], "the previous day is still readable");
 
@@ -197,8 +197,8 @@ fn database_that_times_out_is_recreated() {
 
     // If a day in the middle is lost, the history is complete only since the following day.
     put(&mut history, days_later(2), b"a3", b"3").expect("put succeeds");
-    let fails = |_: &sled::Db| Err::<(), _>(sled::Error::Unsupported("a test".into()));
-    history.with_database((20_001, 1), fails).expect_err("the injected error");
+    let failing_call = |_: &sled::Db| Err::<(), _>(sled::Error::Unsupported("a test".into()));
+    history.with_database((20_001, 1), failing_call).expect_err("the injected error");
     let (values, since) = find_values(&mut history, b"a");
     assert_eq!((values, since), (vec![b"3".to_vec(), b"0".to_vec()], Some(days_later(2))));
 }
@@ -240,8 +240,9 @@ fn corrupt_database_is_recreated() {
         // Flip one bit, at one of 60 offsets that are spread over the used part of the file.
         let file = dir.path().join("20000-0/db");
         let mut bytes = fs::read(&file).expect("a readable file");
-        let written = bytes.iter().rposition(|byte| *byte != 0).expect("something is written");
-        bytes[written * flip / 60] ^= 1 << (flip % 8);
+        let last_used_offset =
+            bytes.iter().rposition(|byte| *byte != 0).expect("something is written");
+        bytes[last_used_offset * flip / 60] ^= 1 << (flip % 8);
         fs::write(&file, bytes).expect("the corrupt file is written");
 
         let mut history = open_history(&dir, 2);

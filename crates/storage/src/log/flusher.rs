@@ -140,13 +140,13 @@ impl Shared {
 
         let shared = Arc::clone(self);
         let spare = Arc::clone(&self.spare);
-        let preparer = background::thread("jeton-log-spare", move || spare.run())
+        let allocator = background::thread("jeton-log-spare", move || spare.run())
             .map_err(LogError::io("start a thread for", dir))?;
         let flusher = background::thread("jeton-log", move || shared.run()).map_err(|error| {
             self.spare.stop();
             LogError::io("start a thread for", dir)(error)
         })?;
-        Ok(vec![flusher, preparer])
+        Ok(vec![flusher, allocator])
     }
 
     /// Queues a write, and makes it visible to readers.
@@ -163,10 +163,10 @@ impl Shared {
         let ticket = core.ticket;
         core.unwritten_bytes += op.record_bytes();
         core.queue.push_back(PendingWrite { op, ticket, done });
-        let wake = std::mem::take(&mut core.idle);
+        let needs_wakeup = std::mem::take(&mut core.idle);
         drop(core);
 
-        if wake {
+        if needs_wakeup {
             self.wake();
         }
 
@@ -183,7 +183,8 @@ impl Shared {
             return;
         }
         let shared = Arc::clone(self);
-        background::start("jeton-log", move || shared.run_once()).expect("a simulated task always starts");
+        background::start("jeton-log", move || shared.run_once())
+            .expect("a simulated task always starts");
     }
 
     /// Runs one iteration of [`Shared::run`], for simulations.
@@ -208,7 +209,7 @@ impl Shared {
     /// Queues a write, and waits until it is durable.
     pub fn write(self: &Arc<Self>, op: Op) -> Result<(), LogError> {
         let (sender, receiver) = mpsc::channel();
-        self.submit(op, Some(Box::new(move |saved| drop(sender.send(saved)))));
+        self.submit(op, Some(Box::new(move |result| drop(sender.send(result)))));
         // A simulated task must not wait for another task, so flush the queue here.
         while self.is_simulated && self.flush() {}
         receiver.recv().unwrap_or(Err(LogError::Closed))
@@ -241,7 +242,7 @@ impl Shared {
 
     pub fn stats(&self) -> LogStats {
         let core = self.core.lock();
-        let segments = self.index.lock().segments();
+        let segments = self.index.lock().segment_count();
         let full = self.spare.full();
         let cache_bytes = core.cache.bytes();
         LogStats { segments, cache_bytes, full, ..core.stats }
@@ -288,28 +289,28 @@ impl Shared {
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, LogError> {
         let mut collected = CollectedEntries { entries: Vec::new(), bytes: 0, bytes_max };
-        let mut truncations = None;
-        let mut next = from;
+        let mut truncations_at_start = None;
+        let mut next_index = from;
         loop {
             let core = self.core.lock();
-            if *truncations.get_or_insert(core.truncations) != core.truncations {
+            if *truncations_at_start.get_or_insert(core.truncations) != core.truncations {
                 // A truncation replaced entries while a file was being read. Start again, so that
                 // the result is the log's content at one moment.
-                truncations = None;
-                next = from;
+                truncations_at_start = None;
+                next_index = from;
                 collected.clear();
                 continue;
             }
 
-            next = next.max(core.metadata.first);
+            next_index = next_index.max(core.metadata.first);
             let to = to.min(core.metadata.next);
-            if next >= to {
+            if next_index >= to {
                 return Ok(collected.entries);
             }
 
             // The cache holds all entries from its first index to the end of the log.
-            if next >= core.cache.first() {
-                for (index, entry) in (next..to).zip(core.cache.from(next)) {
+            if next_index >= core.cache.first() {
+                for (index, entry) in (next_index..to).zip(core.cache.from(next_index)) {
                     if !collected.add(index, entry.clone()) {
                         break;
                     }
@@ -320,14 +321,14 @@ impl Shared {
             // Read older entries from their segment, without holding the lock during the I/O.
             let to = to.min(core.cache.first());
             let remaining_bytes = bytes_max.saturating_sub(collected.bytes);
-            let run = self.index.lock().find_run(next, to, remaining_bytes);
+            let run = self.index.lock().find_run(next_index, to, remaining_bytes);
             drop(core);
-            let run = run.ok_or(LogError::Absent { index: next })?;
-            for (index, entry) in (next..).zip(read_run(&self.dir, &run)?) {
+            let run = run.ok_or(LogError::Absent { index: next_index })?;
+            for (index, entry) in (next_index..).zip(read_run(&self.dir, &run)?) {
                 if !collected.add(index, entry) {
                     return Ok(collected.entries);
                 }
-                next = index + 1;
+                next_index = index + 1;
             }
         }
     }
@@ -350,18 +351,18 @@ impl Shared {
     fn run(&self) {
         let _guard = StopGuard(self);
         self.write_sync_marker();
-        let mut is_marked = true;
+        let mut has_sync_marker = true;
         loop {
             // Wait for writes. If none arrives soon after a batch, write a sync marker.
             let mut core = self.core.lock();
             while core.queue.is_empty() && !core.closing {
                 core.idle = true;
-                if is_marked {
+                if has_sync_marker {
                     self.queued.wait(&mut core);
                 } else if self.queued.wait_for(&mut core, SYNC_MARKER_DELAY).timed_out() {
                     drop(core);
                     self.write_sync_marker();
-                    is_marked = true;
+                    has_sync_marker = true;
                     core = self.core.lock();
                 }
             }
@@ -374,7 +375,7 @@ impl Shared {
             }
 
             self.flush();
-            is_marked = false;
+            has_sync_marker = false;
         }
         self.finish();
     }
@@ -410,10 +411,10 @@ impl Shared {
         &self,
         writer: &Writer,
         batch: &[PendingWrite],
-        failed: Option<&LogError>,
+        failure: Option<&LogError>,
     ) -> bool {
         let mut core = self.core.lock();
-        if let Some(error) = failed {
+        if let Some(error) = failure {
             core.failed.get_or_insert_with(|| {
                 tracing::error!(%error, "the log has failed: it accepts no more writes");
                 error.clone()
@@ -421,9 +422,9 @@ impl Shared {
         } else {
             core.unwritten_bytes -= batch.iter().map(|item| item.op.record_bytes()).sum::<usize>();
             core.ticket_synced = batch.last().map_or(core.ticket_synced, |item| item.ticket);
-            let synced = core.ticket_synced;
-            core.cache.evict(synced, self.options.cache_bytes);
-            let entries = batch.iter().map(|item| item.op.entries() as u64);
+            let synced_ticket = core.ticket_synced;
+            core.cache.evict(synced_ticket, self.options.cache_bytes);
+            let entries = batch.iter().map(|item| item.op.entry_count() as u64);
             core.stats.entries += entries.sum::<u64>();
             core.stats.syncs = writer.syncs;
             core.stats.bytes = writer.bytes;
@@ -531,7 +532,7 @@ impl Core {
         while bytes < bytes_max
             && let Some(item) = self.queue.pop_front()
         {
-            bytes += item.op.bytes();
+            bytes += item.op.payload_bytes();
             batch.push(item);
         }
 
@@ -558,7 +559,7 @@ impl Op {
         self.payloads().iter().map(Bytes::len).max()
     }
 
-    fn bytes(&self) -> usize {
+    fn payload_bytes(&self) -> usize {
         self.payloads().iter().map(Bytes::len).sum()
     }
 
@@ -566,7 +567,7 @@ impl Op {
         self.payloads().iter().map(|payload| record::size(payload.len())).sum()
     }
 
-    fn entries(&self) -> usize {
+    fn entry_count(&self) -> usize {
         if let Self::Entries { entries, .. } = self { entries.len() } else { 0 }
     }
 }

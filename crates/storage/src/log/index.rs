@@ -114,14 +114,14 @@ impl Index {
         let segment_index = self.segments.partition_point(|segment| segment.next() <= from);
         let segment = self.segments.get(segment_index).filter(|segment| segment.first <= from)?;
 
-        let skip = (from - segment.first) as usize;
-        let take = (to.min(segment.next()) - from) as usize;
-        let rest = &segment.offsets[skip..];
+        let skip_count = (from - segment.first) as usize;
+        let count_max = (to.min(segment.next()) - from) as usize;
+        let offsets = &segment.offsets[skip_count..];
 
         // Extend the run while it fits. An entry is taken to end where the next entry begins.
-        let end_offset = |entry: usize| rest.get(entry + 1).copied().unwrap_or(segment.end);
+        let end_offset = |entry: usize| offsets.get(entry + 1).copied().unwrap_or(segment.end);
         let mut count = 1;
-        while count < take && (end_offset(count) - rest[0]) as usize <= bytes_max {
+        while count < count_max && (end_offset(count) - offsets[0]) as usize <= bytes_max {
             count += 1;
         }
 
@@ -129,7 +129,7 @@ impl Index {
             sequence: segment.sequence,
             file: segment.file.clone(),
             first: from,
-            offsets: rest[..count].to_vec(),
+            offsets: offsets[..count].to_vec(),
             end: end_offset(count - 1),
         })
     }
@@ -147,11 +147,11 @@ impl Index {
     /// Returns the first index to keep if the log should occupy at most `bytes`. Only whole
     /// segments are counted, starting with the newest.
     pub fn first_within(&self, bytes: u64) -> u64 {
-        let mut left = bytes;
+        let mut bytes_left = bytes;
         let mut first = self.segments.back().map_or(0, Segment::next);
         for segment in self.segments.iter().rev() {
-            let Some(rest) = left.checked_sub(u64::from(segment.end)) else { break };
-            left = rest;
+            let Some(rest) = bytes_left.checked_sub(u64::from(segment.end)) else { break };
+            bytes_left = rest;
             first = segment.first;
         }
         first
@@ -165,7 +165,7 @@ impl Index {
         outdated.map(|segment| segment.next().saturating_sub(1)).max()
     }
 
-    pub fn segments(&self) -> usize {
+    pub fn segment_count(&self) -> usize {
         self.segments.len()
     }
 }

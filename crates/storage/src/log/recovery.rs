@@ -111,15 +111,15 @@ struct Replay {
     index: Index,
     metadata: LogMetadata,
     /// Header crc of the last record; `None` before the first.
-    crc: Option<u32>,
+    last_crc: Option<u32>,
     /// The sequence number of the last segment read, and whether it ends with a `Seal` record.
-    last: Option<(u64, bool)>,
+    last_segment: Option<(u64, bool)>,
     /// The last records read, which may not have been fsynced.
     unsynced: Option<UnsyncedTail>,
     /// The offset and segment at which the log ends; `None` until recovery has reached it.
     tail: Option<Tail>,
     torn: Option<TornBatch>,
-    marked: bool,
+    ends_with_sync_marker: bool,
     blank: Option<(u64, SegmentFile)>,
 }
 
@@ -148,36 +148,36 @@ impl Replay {
         file: SegmentFile,
         content: &[u8],
     ) -> Result<(), LogError> {
-        if let Some((last, _)) = self.last
+        if let Some((last, _)) = self.last_segment
             && sequence != last + 1
         {
             return Err(self.missing(last + 1, "there are newer segments"));
         }
 
         // Only blank segments may follow the end of the log.
-        let blank = used_len(content) == FIRST_RECORD_OFFSET;
+        let is_blank = used_len(content) == FIRST_RECORD_OFFSET;
         if let Some(tail) = &self.tail {
-            if !blank {
+            if !is_blank {
                 let path = segment::path(&self.dir, tail.sequence);
                 let reason = format!("the log ends here, but segment {sequence} is in use");
                 return Err(LogError::damaged(&path, tail.offset, reason));
             }
             self.blank.get_or_insert((sequence, file));
-            self.last = Some((sequence, false));
+            self.last_segment = Some((sequence, false));
             return Ok(());
         }
 
         // The oldest segment can be blank only in a new log.
-        if self.crc.is_none() && sequence > 1 && blank {
+        if self.last_crc.is_none() && sequence > 1 && is_blank {
             return Err(self.missing(sequence - 1, "a blank segment follows it"));
         }
 
         self.index.add_segment(sequence, file.clone(), self.metadata.next);
         let end = self.replay_records(sequence, &file, content)?;
-        self.last = Some((sequence, matches!(end, SegmentEnd::Sealed)));
+        self.last_segment = Some((sequence, matches!(end, SegmentEnd::Sealed)));
         if let SegmentEnd::At(offset) = end {
             self.torn = self.classify_tail(sequence, content, offset)?;
-            let crc = self.crc.unwrap_or(0);
+            let crc = self.last_crc.unwrap_or(0);
             self.tail = Some(Tail { sequence, file, bytes: content.len(), offset, crc });
         }
         Ok(())
@@ -201,7 +201,7 @@ impl Replay {
             if (header.kind == Kind::Begin) != (offset == FIRST_RECORD_OFFSET) {
                 return damaged(format!("a record of kind {:?} can't be here", header.kind));
             }
-            if self.crc.is_some_and(|crc| crc != header.previous_crc) {
+            if self.last_crc.is_some_and(|crc| crc != header.previous_crc) {
                 return damaged("the record does not follow the one before it".into());
             }
 
@@ -209,7 +209,7 @@ impl Replay {
             let content = match header.kind {
                 // Recovery needs only an entry's offset. Entries are decrypted when they are read.
                 Kind::Entry => Some(Bytes::new()),
-                _ => file.open(&header, Bytes::copy_from_slice(payload)),
+                _ => file.decrypt_payload(&header, Bytes::copy_from_slice(payload)),
             };
             let Some(content) = content else {
                 return damaged("the record can't be decrypted: it was altered".into());
@@ -218,8 +218,8 @@ impl Replay {
                 return damaged(reason);
             }
 
-            self.crc = Some(header.crc);
-            self.marked = header.kind == Kind::Synced;
+            self.last_crc = Some(header.crc);
+            self.ends_with_sync_marker = header.kind == Kind::Synced;
             offset += record::size(payload.len());
             self.index.set_end(offset as u32);
             let file = file.clone();
@@ -253,7 +253,7 @@ impl Replay {
                 }
 
                 // The oldest segment sets the index range. Later segments must agree with it.
-                if self.crc.is_none() {
+                if self.last_crc.is_none() {
                     metadata.first = first;
                     metadata.next = index;
                 } else if (metadata.first, metadata.next) != (first, index) {
@@ -299,12 +299,12 @@ impl Replay {
         // Look for a later record that reports the unreadable bytes as fsynced. Records are aligned
         // to 8 bytes.
         let path = segment::path(&self.dir, sequence);
-        let witness = (records_end..used).step_by(8).find(|&offset| {
+        let later_record_offset = (records_end..used).step_by(8).find(|&offset| {
             record::decode_header(&content[offset..]).is_some_and(|header| {
                 (records_end + 1..=offset).contains(&(header.synced_to as usize))
             })
         });
-        match witness {
+        match later_record_offset {
             Some(offset) => Err(LogError::damaged(
                 &path,
                 records_end,
@@ -321,7 +321,7 @@ impl Replay {
     /// Checks that no segment is missing, and makes the recovered log durable.
     fn finish(mut self) -> Result<RecoveredLog, LogError> {
         let Some(tail) = self.tail.take() else {
-            let next = self.last.map_or(1, |(sequence, _)| sequence + 1);
+            let next = self.last_segment.map_or(1, |(sequence, _)| sequence + 1);
             return Err(self.missing(next, "the one before it ends with a seal"));
         };
         let (oldest, first) = self.index.oldest().unwrap_or((1, None));
@@ -334,9 +334,9 @@ impl Replay {
 
         let obsolete = self.index.remove_unneeded();
         let report = LogReport {
-            segments: self.index.segments(),
+            segments: self.index.segment_count(),
             entries: self.metadata.next - self.metadata.first,
-            marked: self.marked && self.torn.is_none(),
+            marked: self.ends_with_sync_marker && self.torn.is_none(),
             torn: self.torn,
         };
         let index = self.index;

@@ -70,47 +70,47 @@ impl Deref for SegmentFile {
 }
 
 /// Builds the associated data that binds an encrypted payload to its record.
-fn associated_data(kind: Kind, index: u64, previous: u32) -> [u8; 13] {
+fn associated_data(kind: Kind, index: u64, previous_crc: u32) -> [u8; 13] {
     let mut aad = [0; 13];
     aad[0] = kind as u8;
     aad[1..9].copy_from_slice(&index.to_le_bytes());
-    aad[9..].copy_from_slice(&previous.to_le_bytes());
+    aad[9..].copy_from_slice(&previous_crc.to_le_bytes());
     aad
 }
 
 impl SegmentFile {
     /// Returns the stored length of `payload`, including any encryption overhead.
     pub fn stored_bytes(&self, payload: &[u8]) -> usize {
-        let sealed = self.cipher.is_some() && !payload.is_empty();
-        payload.len() + if sealed { SEAL_BYTES } else { 0 }
+        let is_encrypted = self.cipher.is_some() && !payload.is_empty();
+        payload.len() + if is_encrypted { SEAL_BYTES } else { 0 }
     }
 
     /// Encrypts the payload of a record, if this segment is encrypted.
-    pub fn seal<'p>(
+    pub fn encrypt_payload<'p>(
         &self,
         kind: Kind,
         index: u64,
         payload: &'p [u8],
-        previous: u32,
+        previous_crc: u32,
     ) -> Cow<'p, [u8]> {
         let Some(cipher) = self.cipher.as_ref().filter(|_| !payload.is_empty()) else {
             return Cow::Borrowed(payload);
         };
         let mut sealed = Vec::with_capacity(payload.len() + SEAL_BYTES);
-        cipher.seal(&associated_data(kind, index, previous), payload, &mut sealed);
+        cipher.seal(&associated_data(kind, index, previous_crc), payload, &mut sealed);
         Cow::Owned(sealed)
     }
 
     /// Decrypts the payload of a record, if this segment is encrypted. Returns `None` if the record
     /// was altered.
-    pub fn open(&self, header: &Header, payload: Bytes) -> Option<Bytes> {
+    pub fn decrypt_payload(&self, header: &Header, payload: Bytes) -> Option<Bytes> {
         let Some(cipher) = self.cipher.as_ref().filter(|_| !payload.is_empty()) else {
             return Some(payload);
         };
         let mut sealed = payload.to_vec();
         let aad = associated_data(header.kind, header.index, header.previous_crc);
-        let opened = cipher.open(&aad, &mut sealed)?;
-        Some(Bytes::from(sealed).slice(opened))
+        let plaintext_range = cipher.open(&aad, &mut sealed)?;
+        Some(Bytes::from(sealed).slice(plaintext_range))
     }
 }
 
@@ -148,12 +148,12 @@ pub fn create(
         Ok(file)
     };
 
-    let created = create_file().map_err(LogError::io("prepare", &tmp));
-    if matches!(&created, Err(error) if error.is_full()) {
+    let result = create_file().map_err(LogError::io("prepare", &tmp));
+    if matches!(&result, Err(error) if error.is_full()) {
         // Free the space for other files. If that fails too, the next attempt overwrites the file.
         let _ = disk.remove(&tmp);
     }
-    Ok(SegmentFile { file: created?, cipher: cipher.map(Arc::new), outdated: false })
+    Ok(SegmentFile { file: result?, cipher: cipher.map(Arc::new), outdated: false })
 }
 
 /// Returns the disk without its encryption wrapper, because segments encrypt their own records.
@@ -200,18 +200,18 @@ fn encode_header(sequence: u64, bytes: u64, id: Option<&FileId>) -> [u8; FIRST_R
 
 /// Validates a segment's header: its checksum, magic and format, its sequence number, and the file
 /// length that it records.
-fn check_header(file: &Path, content: &[u8], expected: u64) -> Result<(), LogError> {
+fn check_header(file: &Path, content: &[u8], expected_sequence: u64) -> Result<(), LogError> {
     let damaged = |reason: &str| LogError::damaged(file, 0, reason);
-    let Some(found) = content.first_chunk::<FIRST_RECORD_OFFSET>() else {
+    let Some(header) = content.first_chunk::<FIRST_RECORD_OFFSET>() else {
         return Err(damaged("the file is shorter than a segment's header"));
     };
 
     // The CRC in bytes 60..64 is the upper half of the little-endian `u64` at offset 56.
-    let u64_at = |offset: usize| (&found[offset..]).get_u64_le();
-    if crc32fast::hash(&found[..60]) != (u64_at(56) >> 32) as u32 {
+    let u64_at = |offset: usize| (&header[offset..]).get_u64_le();
+    if crc32fast::hash(&header[..60]) != (u64_at(56) >> 32) as u32 {
         return Err(damaged("the checksum of the segment's header does not match"));
     }
-    if found[..8] != MAGIC {
+    if header[..8] != MAGIC {
         return Err(damaged("the segment's magic bytes are invalid"));
     }
 
@@ -223,7 +223,7 @@ fn check_header(file: &Path, content: &[u8], expected: u64) -> Result<(), LogErr
     }
 
     // The sequence number is at offset 16, and the file length at offset 24.
-    if u64_at(16) != expected {
+    if u64_at(16) != expected_sequence {
         return Err(damaged("its header names another segment: the file was renamed"));
     }
     if u64_at(24) != content.len() as u64 {

@@ -37,7 +37,7 @@ pub struct SegmentAllocator {
     /// Bytes of the disk that are reserved for other files.
     reserved_bytes: OnceLock<Arc<AtomicU64>>,
     /// Called when the disk becomes full or has space again.
-    full_changed: OnceLock<Box<dyn Fn(bool) + Send + Sync>>,
+    on_disk_full_change: OnceLock<Box<dyn Fn(bool) + Send + Sync>>,
     full: AtomicBool,
     state: Mutex<AllocatorState>,
     changed: Condvar,
@@ -74,7 +74,7 @@ impl SegmentAllocator {
             inline,
             is_simulated: !inline && background::is_simulated(),
             reserved_bytes: OnceLock::new(),
-            full_changed: OnceLock::new(),
+            on_disk_full_change: OnceLock::new(),
             full: AtomicBool::new(false),
             state: Mutex::new(AllocatorState { ready: blank, ..AllocatorState::default() }),
             changed: Condvar::new(),
@@ -82,16 +82,16 @@ impl SegmentAllocator {
     }
 
     /// Registers `callback`, and calls it with whether the disk is full, now and after each change.
-    pub fn on_full_change(&self, changed: Box<dyn Fn(bool) + Send + Sync>) {
-        self.full_changed.get_or_init(|| changed)(self.full());
+    pub fn on_full_change(&self, callback: Box<dyn Fn(bool) + Send + Sync>) {
+        self.on_disk_full_change.get_or_init(|| callback)(self.full());
     }
 
     /// Records whether the disk is full, and reports a change to the callback. Returns whether the
     /// value changed.
     fn set_full(&self, full: bool) -> bool {
         let has_changed = self.full.swap(full, Ordering::AcqRel) != full;
-        if let Some(changed) = self.full_changed.get().filter(|_| has_changed) {
-            changed(full);
+        if let Some(callback) = self.on_disk_full_change.get().filter(|_| has_changed) {
+            callback(full);
         }
         has_changed
     }
@@ -131,8 +131,8 @@ impl SegmentAllocator {
         };
         drop(state);
 
-        let created = self.create(sequence);
-        if self.record_result(&mut self.state.lock(), sequence, created) {
+        let result = self.create(sequence);
+        if self.record_result(&mut self.state.lock(), sequence, result) {
             self.wake();
         }
     }
@@ -182,7 +182,7 @@ impl SegmentAllocator {
     }
 
     /// Reports that a write succeeded after [`Self::wait_for_space`].
-    pub fn found_space(&self) {
+    pub fn report_space_available(&self) {
         // If the next segment is still missing, leave the disk marked as full. `run` clears the
         // flag once it has created that segment.
         let state = self.state.lock();
@@ -194,15 +194,15 @@ impl SegmentAllocator {
     /// Creates the next segment synchronously, and returns whether that succeeded. Must not run
     /// concurrently with [`Self::run`].
     pub fn create_now(&self, sequence: u64) -> bool {
-        let created = self.create(sequence).inspect_err(|error| {
+        let result = self.create(sequence).inspect_err(|error| {
             let cause: &dyn std::error::Error = error;
             tracing::warn!(cause, "the log can't continue in a new segment yet");
         });
 
         let mut state = self.state.lock();
         // After a failure, ask the background thread to retry. Otherwise `take` would wait forever.
-        state.requested = created.is_err().then_some(sequence);
-        state.ready = created.ok().map(|file| (sequence, file));
+        state.requested = result.is_err().then_some(sequence);
+        state.ready = result.ok().map(|file| (sequence, file));
         state.ready.is_some()
     }
 
@@ -252,10 +252,10 @@ impl SegmentAllocator {
                 return;
             } else if let Some(sequence) = state.requested.take() {
                 drop(state);
-                let created = self.create(sequence);
+                let result = self.create(sequence);
                 state = self.state.lock();
-                let full = self.record_result(&mut state, sequence, created);
-                if full && state.obsolete.is_empty() && !state.stop {
+                let is_disk_full = self.record_result(&mut state, sequence, result);
+                if is_disk_full && state.obsolete.is_empty() && !state.stop {
                     self.changed.wait_for(&mut state, DISK_FULL_RETRY_INTERVAL);
                 }
             } else {
@@ -270,9 +270,9 @@ impl SegmentAllocator {
         &self,
         state: &mut AllocatorState,
         sequence: u64,
-        created: Result<SegmentFile, LogError>,
+        result: Result<SegmentFile, LogError>,
     ) -> bool {
-        match created {
+        match result {
             Ok(file) => {
                 // Debug level is enough, because a higher layer alerts the operator if the disk
                 // stays full.

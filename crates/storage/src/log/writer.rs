@@ -98,32 +98,32 @@ impl Writer {
         match op {
             Op::Entries { first, entries } => {
                 for (index, entry) in (*first..).zip(entries) {
-                    let offset = self.put(Kind::Entry, index, entry)?;
+                    let offset = self.append_record(Kind::Entry, index, entry)?;
                     self.metadata.append(index, 1)?;
-                    let mut positions = self.index.lock();
-                    positions.add(index, offset);
-                    positions.set_end(self.end() as u32);
+                    let mut offset_index = self.index.lock();
+                    offset_index.add(index, offset);
+                    offset_index.set_end(self.end() as u32);
                 }
             }
             Op::Vote(vote) => {
-                self.put(Kind::Vote, 0, vote)?;
+                self.append_record(Kind::Vote, 0, vote)?;
                 self.metadata.vote = Some(vote.clone());
             }
             Op::Committed(committed) => {
-                self.put(Kind::Committed, 0, committed)?;
+                self.append_record(Kind::Committed, 0, committed)?;
                 self.metadata.committed = Some(committed.clone());
             }
             Op::Owner(owner) => {
-                self.put(Kind::Owner, 0, owner)?;
+                self.append_record(Kind::Owner, 0, owner)?;
                 self.metadata.owner = Some(owner.clone());
             }
             Op::Truncate(index) => {
-                self.put(Kind::Truncate, *index, &[])?;
+                self.append_record(Kind::Truncate, *index, &[])?;
                 self.metadata.truncate(*index);
                 self.index.lock().truncate(self.metadata.next);
             }
             Op::Purge(index, log_id) => {
-                self.put(Kind::Purge, *index, log_id)?;
+                self.append_record(Kind::Purge, *index, log_id)?;
                 self.metadata.purge(*index, log_id.clone());
                 self.index.lock().purge(*index);
                 self.may_have_obsolete_segments = true;
@@ -169,7 +169,7 @@ impl Writer {
             return Ok(());
         }
 
-        self.push(Kind::Synced, 0, &[]);
+        self.buffer_record(Kind::Synced, 0, &[]);
         self.has_sync_marker = true;
         self.flush_buffer()
     }
@@ -186,22 +186,28 @@ impl Writer {
 
     /// Buffers one record, and returns its offset. Switches to the next segment first if the record
     /// doesn't fit into the current one.
-    fn put(&mut self, kind: Kind, index: u64, payload: &[u8]) -> Result<u32, LogError> {
+    fn append_record(&mut self, kind: Kind, index: u64, payload: &[u8]) -> Result<u32, LogError> {
         // Always leave space for the final `Seal` record.
         let needed = record::size(self.tail.file.stored_bytes(payload)) + record::HEADER_BYTES;
         if self.end() + needed > self.tail.bytes {
             self.rotate()?;
         }
-        Ok(self.push(kind, index, payload))
+        Ok(self.buffer_record(kind, index, payload))
     }
 
     /// Buffers one record without checking that it fits, and returns its offset.
-    fn push(&mut self, kind: Kind, index: u64, payload: &[u8]) -> u32 {
+    fn buffer_record(&mut self, kind: Kind, index: u64, payload: &[u8]) -> u32 {
         let offset = self.end();
-        let sealed = self.tail.file.seal(kind, index, payload, self.tail.crc);
+        let stored_payload = self.tail.file.encrypt_payload(kind, index, payload, self.tail.crc);
         let synced_to = self.synced_to as u32;
-        self.tail.crc =
-            record::encode(&mut self.buffer, kind, index, &sealed, self.tail.crc, synced_to);
+        self.tail.crc = record::encode(
+            &mut self.buffer,
+            kind,
+            index,
+            &stored_payload,
+            self.tail.crc,
+            synced_to,
+        );
         offset as u32
     }
 
@@ -216,9 +222,9 @@ impl Writer {
 
         // Pad a write that starts a new page with zeros to the page's end. A partial write would
         // make the kernel read the page first if it is no longer cached.
-        let padded = end.next_multiple_of(PAGE_BYTES).min(self.tail.bytes);
-        if padded > end.max(self.tail.offset.next_multiple_of(PAGE_BYTES)) {
-            self.buffer.resize(padded - self.tail.offset, 0);
+        let padded_end = end.next_multiple_of(PAGE_BYTES).min(self.tail.bytes);
+        if padded_end > end.max(self.tail.offset.next_multiple_of(PAGE_BYTES)) {
+            self.buffer.resize(padded_end - self.tail.offset, 0);
         }
 
         while let Err(error) = self.tail.file.write_at(&self.buffer, offset) {
@@ -233,7 +239,7 @@ impl Writer {
             waited = true;
         }
         if waited {
-            self.spare.found_space();
+            self.spare.report_space_available();
         }
 
         self.bytes += (end - self.tail.offset) as u64;
@@ -266,7 +272,7 @@ impl Writer {
         let path = segment::path(&self.dir, sequence);
         let bytes = file.len().map_err(LogError::io("measure", &path))?;
 
-        self.push(Kind::Seal, self.metadata.next, &[]);
+        self.buffer_record(Kind::Seal, self.metadata.next, &[]);
         self.index.lock().set_end(self.end() as u32);
         self.sync()?;
 
@@ -284,18 +290,18 @@ impl Writer {
     /// can later be removed without copying anything out of them.
     fn begin_segment(&mut self) {
         let metadata = self.metadata.clone();
-        self.push(Kind::Begin, metadata.next, &metadata.first.to_le_bytes());
+        self.buffer_record(Kind::Begin, metadata.next, &metadata.first.to_le_bytes());
         if let Some(owner) = &metadata.owner {
-            self.push(Kind::Owner, 0, owner);
+            self.buffer_record(Kind::Owner, 0, owner);
         }
         if let Some(vote) = &metadata.vote {
-            self.push(Kind::Vote, 0, vote);
+            self.buffer_record(Kind::Vote, 0, vote);
         }
         if let Some(committed) = &metadata.committed {
-            self.push(Kind::Committed, 0, committed);
+            self.buffer_record(Kind::Committed, 0, committed);
         }
         if let Some((index, log_id)) = &metadata.purged {
-            self.push(Kind::Purge, *index, log_id);
+            self.buffer_record(Kind::Purge, *index, log_id);
         }
         self.index.lock().set_end(self.end() as u32);
     }

@@ -15,7 +15,7 @@ struct GateState {
     /// Whether enough writes have accumulated for a checkpoint.
     due: bool,
     /// The error that stopped the store.
-    stopped: Option<String>,
+    stop_reason: Option<String>,
     /// The last checkpoint failed because the disk was full.
     disk_full: bool,
     /// The checkpointer was asked to wake up, either to run or to exit.
@@ -24,8 +24,8 @@ struct GateState {
 
 impl GateState {
     fn check(&self) -> Result<(), StateError> {
-        let stopped = self.stopped.clone();
-        stopped.map_or(Ok(()), |reason| Err(StateError::Stopped(reason)))
+        let stop_reason = self.stop_reason.clone();
+        stop_reason.map_or(Ok(()), |reason| Err(StateError::Stopped(reason)))
     }
 }
 
@@ -43,7 +43,7 @@ impl Gate {
 
     /// Returns whether a checkpoint is due. After a checkpoint has failed on a full disk, its retry
     /// is always due, even without new writes.
-    pub(super) fn due(&self) -> bool {
+    pub(super) fn is_checkpoint_due(&self) -> bool {
         let state = self.state.lock();
         state.due || state.disk_full
     }
@@ -63,7 +63,7 @@ impl Gate {
     /// error is kept.
     pub(super) fn stop(&self, error: &StateError) {
         let mut state = self.state.lock();
-        state.stopped.get_or_insert_with(|| jeton_core::text::error_chain(error));
+        state.stop_reason.get_or_insert_with(|| jeton_core::text::error_chain(error));
         self.changed.notify_all();
     }
 
@@ -91,7 +91,8 @@ impl Gate {
     /// full disk.
     pub(super) fn wait_below(&self, bytes_max: usize) -> Result<(), StateError> {
         let mut state = self.state.lock();
-        while state.bytes >= bytes_max << u32::from(state.disk_full) && state.stopped.is_none() {
+        while state.bytes >= bytes_max << u32::from(state.disk_full) && state.stop_reason.is_none()
+        {
             self.changed.wait(&mut state);
         }
         state.check()
@@ -114,12 +115,12 @@ impl Gate {
     /// Returns whether a writer can proceed without blocking, and no checkpoint is due.
     pub(super) fn is_open(&self, bytes_max: usize) -> bool {
         let state = self.state.lock();
-        state.bytes < bytes_max && !state.due && !state.disk_full && state.stopped.is_none()
+        state.bytes < bytes_max && !state.due && !state.disk_full && state.stop_reason.is_none()
     }
 
-    fn wait_once(&self, timeout: Duration, idle: impl Fn(&GateState) -> bool) {
+    fn wait_once(&self, timeout: Duration, should_wait: impl Fn(&GateState) -> bool) {
         let mut state = self.state.lock();
-        if idle(&state) && !state.wake_requested && state.stopped.is_none() {
+        if should_wait(&state) && !state.wake_requested && state.stop_reason.is_none() {
             self.changed.wait_for(&mut state, timeout);
         }
         state.wake_requested = false;

@@ -71,7 +71,7 @@ pub fn write_backup(
     disk: &dyn Disk,
     base: &Path,
     path: &Path,
-    strip: RowFilter<'_>,
+    filter: RowFilter<'_>,
     header: &dyn Fn(&Marker, u64) -> Result<Bytes, StateError>,
 ) -> Result<(Arc<dyn DiskFile>, u64), StateError> {
     let mut digest = 0_u128;
@@ -83,7 +83,7 @@ pub fn write_backup(
 
     // First pass: compute the digest and the row count, which the header needs.
     let marker = digest_reader.marker().clone();
-    for_each_row(digest_reader, base, strip, &mut |key, value| {
+    for_each_row(digest_reader, base, filter, &mut |key, value| {
         digest = digest.wrapping_add(row_digest(key, value));
         rows += 1;
         Ok(())
@@ -94,9 +94,9 @@ pub fn write_backup(
     let head =
         Head { marker: Marker { index: marker.index, rows: digest, opaque }, previous: None };
     let mut writer = Writer::create(disk, path, Kind::Backup, &head)?;
-    let written =
-        for_each_row(copy_reader, base, strip, &mut |key, value| writer.push((key, Some(value))));
-    if let Err(error) = written {
+    let copy_result =
+        for_each_row(copy_reader, base, filter, &mut |key, value| writer.push((key, Some(value))));
+    if let Err(error) = copy_result {
         writer.abandon()?;
         return Err(error);
     }
@@ -112,16 +112,16 @@ pub fn write_backup(
 fn for_each_row(
     mut reader: BaseReader,
     base: &Path,
-    strip: RowFilter<'_>,
+    filter: RowFilter<'_>,
     visit: &mut dyn FnMut(&Bytes, &Bytes) -> Result<(), StateError>,
 ) -> Result<(), StateError> {
     while let Some(page) = reader.next_rows()? {
         for (key, value) in &page {
-            let stripped = strip(key, value).map_err(|error| StateError::Damaged {
+            let filtered = filter(key, value).map_err(|error| StateError::Damaged {
                 path: base.to_owned(),
                 reason: format!("a row can't be read: {error}"),
             })?;
-            if let Some(value) = stripped {
+            if let Some(value) = filtered {
                 visit(key, &value)?;
             }
         }

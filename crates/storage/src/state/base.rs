@@ -93,7 +93,7 @@ impl BaseReader {
 }
 
 /// Reads a base file's metadata from its header.
-pub(super) fn info(disk: &dyn Disk, path: &Path) -> Result<BaseInfo, StateError> {
+pub(super) fn read_info(disk: &dyn Disk, path: &Path) -> Result<BaseInfo, StateError> {
     Ok(BaseInfo::from_reader(&Reader::open(disk, path, Kind::Base)?))
 }
 
@@ -186,11 +186,12 @@ impl<'d> BaseBuilder<'d> {
             // Copy an unchanged frame verbatim, unless rows are pending or its size is unsuitable.
             let frame = &frames[slot];
             let end = frames.end(slot);
-            let changed = changes.peek().is_some_and(|(key, _)| end.is_none_or(|end| key < end));
-            if !changed && self.open_frame.is_empty() && frame.summary.is_well_sized() {
+            let has_changes =
+                changes.peek().is_some_and(|(key, _)| end.is_none_or(|end| key < end));
+            if !has_changes && self.open_frame.is_empty() && frame.summary.is_well_sized() {
                 let mut summary = frame.summary.clone();
                 summary.location.offset =
-                    self.writer.push_frame(&older.stored(frame)?, summary.rows)?;
+                    self.writer.push_frame(&older.read_stored_bytes(frame)?, summary.rows)?;
                 self.frames.insert(frames.lower_bound(slot).into(), Frame::new(summary));
                 continue;
             }
@@ -200,7 +201,7 @@ impl<'d> BaseBuilder<'d> {
             self.push_changes(changes, end)?;
             // End the new frame at the old frame's boundary if it is at least half full, so that
             // the following unchanged frames can be copied verbatim.
-            if self.writer.open_bytes() >= BASE_FRAME_BYTES / 2 {
+            if self.writer.open_frame_bytes() >= BASE_FRAME_BYTES / 2 {
                 self.close_frame()?;
             }
         }
@@ -245,7 +246,7 @@ impl<'d> BaseBuilder<'d> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), StateError> {
         self.open_frame.add(key, value);
         self.writer.add((key, Some(value)));
-        if self.writer.open_bytes() >= BASE_FRAME_BYTES { self.close_frame() } else { Ok(()) }
+        if self.writer.open_frame_bytes() >= BASE_FRAME_BYTES { self.close_frame() } else { Ok(()) }
     }
 
     fn close_frame(&mut self) -> Result<(), StateError> {

@@ -128,7 +128,7 @@ pub(super) fn read(location: &Location, index: u64) -> Result<Frames, StateError
         }
     }
 
-    let frames = Frames::from_reader(&base, frames)?.unchecked();
+    let frames = Frames::from_reader(&base, frames)?.into_unverified();
     frames.set_index_file(Arc::clone(&location.disk), path);
     Ok(frames)
 }

@@ -69,14 +69,15 @@ impl Changes {
 
         // `take` sets the budget to 0. If the read fails, it stays 0, and `would_block` reports
         // that.
-        let left = rows_left.take();
+        let budget = rows_left.take();
         let layers = self.state.inner.layers.try_read().ok_or(RowsError::WouldBlock);
-        let found = layers.and_then(|layers| read(&layers, rows_max.min(left), ReadMode::Memory));
-        let found = found.map_err(tables_error)?;
+        let result =
+            layers.and_then(|layers| read(&layers, rows_max.min(budget), ReadMode::Memory));
+        let rows = result.map_err(tables_error)?;
 
         // Looking up an absent row costs as much as reading one.
-        rows_left.set(left.saturating_sub(count(&found).max(1)));
-        if self.would_block() { Err(tables_error(RowsError::WouldBlock)) } else { Ok(found) }
+        rows_left.set(budget.saturating_sub(count(&rows).max(1)));
+        if self.would_block() { Err(tables_error(RowsError::WouldBlock)) } else { Ok(rows) }
     }
 
     /// Publishes the entry's writes to all readers at once.
@@ -112,7 +113,7 @@ impl ReadTables for Changes {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
         match self.writes.get(key) {
             Some(write) => Ok(write.clone()),
-            None => self.read(1, |layers, _, reach| layers.get(key, reach), |_| 1),
+            None => self.read(1, |layers, _, read_mode| layers.get(key, read_mode), |_| 1),
         }
     }
 
@@ -123,8 +124,9 @@ impl ReadTables for Changes {
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
         let pending = Some(&self.writes);
-        let scan =
-            |layers: &Layers, rows_max, reach| layers.scan(pending, from, to, rows_max, reach);
+        let scan = |layers: &Layers, rows_max, read_mode| {
+            layers.scan(pending, from, to, rows_max, read_mode)
+        };
         self.read(rows_max, scan, Vec::len)
     }
 }
@@ -200,32 +202,32 @@ mod tests {
         state.checkpoint(&|_| Ok(())).unwrap();
         state.build_base().unwrap();
 
-        let on_disk = |number: &u64| {
+        let is_only_on_disk = |number: &u64| {
             let changes = state.try_begin().unwrap();
             let failed = changes.get(&row(*number).0).is_err();
             assert_eq!(failed, changes.would_block());
             failed
         };
-        let number = (0..8_000).find(on_disk).expect("most rows are only on disk");
+        let number = (0..8_000).find(is_only_on_disk).expect("most rows are only on disk");
 
         // A blocking read loads the row into memory.
         let (key, value) = row(number);
         assert_eq!(state.view().get(&key).unwrap().unwrap(), value);
-        assert!(!on_disk(&number), "the row is cached now");
+        assert!(!is_only_on_disk(&number), "the row is cached now");
 
         // `try_commit` gives up while a reader holds the lock, and succeeds afterwards.
-        let (new, value) = row(9_000);
+        let (new_key, value) = row(9_000);
         let write = || {
             let mut changes = state.try_begin().unwrap();
-            changes.put(new.clone(), value.clone());
+            changes.put(new_key.clone(), value.clone());
             changes
         };
         let reader = state.view();
         assert!(!write().try_commit(marker(2, rows)), "a reader holds the lock");
-        assert_eq!(reader.get(&new).unwrap(), None);
+        assert_eq!(reader.get(&new_key).unwrap(), None);
         drop(reader);
-        assert_eq!(state.view().get(&new).unwrap(), None, "nothing was written");
+        assert_eq!(state.view().get(&new_key).unwrap(), None, "nothing was written");
         assert!(write().try_commit(marker(2, rows)));
-        assert_eq!(state.view().get(&new).unwrap().unwrap(), value);
+        assert_eq!(state.view().get(&new_key).unwrap().unwrap(), value);
     }
 }

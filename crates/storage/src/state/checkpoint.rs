@@ -50,7 +50,7 @@ impl State {
     /// # Errors
     /// If the disk is full ([`StateError::is_disk_full`]), nothing is lost and the caller may try
     /// again. Any other error stops the store.
-    pub fn checkpoint(&self, synced: WaitForLog<'_>) -> Result<Option<Marker>, StateError> {
+    pub fn checkpoint(&self, wait_for_log: WaitForLog<'_>) -> Result<Option<Marker>, StateError> {
         let mut durable = self.inner.durable.lock();
         self.inner.gate.check()?;
 
@@ -62,13 +62,13 @@ impl State {
         };
 
         let previous = durable.as_ref().map(|marker| marker.index);
-        let written = self.write_redo(previous, &frozen, synced);
-        let full = written.as_ref().is_err_and(|error| error.is_disk_full());
+        let write_result = self.write_redo(previous, &frozen, wait_for_log);
+        let full = write_result.as_ref().is_err_and(|error| error.is_disk_full());
         // Debug level is enough, because a higher layer alerts the operator if the disk stays full.
         if self.inner.gate.set_disk_full(full) {
             tracing::debug!(full, "the disk-full status of checkpoints has changed");
         }
-        let bytes = written.map_err(|error| self.stop_on_error(error))?;
+        let bytes = write_result.map_err(|error| self.stop_on_error(error))?;
 
         // The redo file is durable: advance the checkpoint, and free the overlay.
         self.checkpoint_sled(&frozen);
@@ -104,20 +104,22 @@ impl State {
     #[must_use]
     pub fn base_due_percent(&self) -> usize {
         let layers = self.layers();
-        let raw = layers.base().raw_bytes();
+        let base_raw_bytes = layers.base().raw_bytes();
         let changes = layers.changes();
-        let redo = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
-        let memory = self.inner.options.memory_bytes;
+        let redo_bytes = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
+        let memory_bytes = self.inner.options.memory_bytes;
 
         // Take the highest of four ratios: the size of the cold changes, the memory of all changes,
         // the number of redo files, and their total size.
         let percent = |bytes: usize, limit: usize| bytes * 100 / limit.max(1);
-        percent(changes.cold_bytes, (raw / COLD_BYTES_DIVISOR).max(COLD_BYTES_MIN))
-            .max(percent(changes.bytes, memory / 4))
-            .max(percent(layers.checkpoints(), (memory / MEMORY_PER_REDO_FILE).max(32)))
+        percent(changes.cold_bytes, (base_raw_bytes / COLD_BYTES_DIVISOR).max(COLD_BYTES_MIN))
+            .max(percent(changes.bytes, memory_bytes / 4))
+            .max(percent(layers.checkpoints(), (memory_bytes / MEMORY_PER_REDO_FILE).max(32)))
             .max(percent(
-                redo,
-                raw.clamp(REDO_BYTES_RANGE.0, REDO_BYTES_RANGE.1).max(raw / REDO_BYTES_DIVISOR),
+                redo_bytes,
+                base_raw_bytes
+                    .clamp(REDO_BYTES_RANGE.0, REDO_BYTES_RANGE.1)
+                    .max(base_raw_bytes / REDO_BYTES_DIVISOR),
             ))
     }
 
@@ -164,10 +166,10 @@ impl State {
         let dir = self.inner.location.dir.as_path();
         let needed = next_base_bytes(&self.layers());
 
-        let Err(full) = disk::check_free_space(disk, dir, needed) else { return Ok(()) };
+        let Err(disk_full_error) = disk::check_free_space(disk, dir, needed) else { return Ok(()) };
         let bytes = self.inner.fallback_bytes.load(Ordering::Acquire);
         if bytes == 0 || disk::check_free_space(disk, dir, needed.saturating_sub(bytes)).is_err() {
-            return Err(disk_error("write the next base file in", dir)(full));
+            return Err(disk_error("write the next base file in", dir)(disk_full_error));
         }
 
         tracing::debug!(bytes, "the disk is nearly full: the older base file is deleted");
@@ -252,8 +254,12 @@ impl State {
             Ok(!self.inner.installing.load(Ordering::Acquire))
         };
 
-        let older = self.base().map(|base| base.marker.index);
-        let changes = RedoFiles::open(disk, dir, &redo::chain(disk, dir, older, marker.index)?)?;
+        let old_base_index = self.base().map(|base| base.marker.index);
+        let changes = RedoFiles::open(
+            disk,
+            dir,
+            &redo::find_chain(disk, dir, old_base_index, marker.index)?,
+        )?;
         let new_base = base::write(disk, dir, &marker, &rows.base(), changes, &should_continue)?;
         let Some(new_base) = new_base else { return Ok(false) };
 
@@ -291,18 +297,18 @@ impl State {
         &self,
         previous: Option<u64>,
         frozen: &FrozenOverlay,
-        synced: WaitForLog<'_>,
+        wait_for_log: WaitForLog<'_>,
     ) -> Result<u64, StateError> {
         let index = frozen.marker.index;
-        synced(index).map_err(|source| StateError::Log { index, source })?;
+        wait_for_log(index).map_err(|source| StateError::Log { index, source })?;
 
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
         // The changes count twice: once for the redo file, and once because they enlarge the next
         // base, which must still fit.
-        let base = self.inner.reserved_disk_bytes.load(Ordering::Acquire);
+        let next_base_size = self.inner.reserved_disk_bytes.load(Ordering::Acquire);
         let bytes = redo::estimate_bytes(frozen);
-        disk::check_free_space(disk, dir, base + 2 * bytes)
+        disk::check_free_space(disk, dir, next_base_size + 2 * bytes)
             .map_err(disk_error("write a checkpoint in", dir))?;
         redo::write(disk, dir, previous, frozen)
     }

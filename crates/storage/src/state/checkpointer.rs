@@ -56,7 +56,7 @@ impl Checkpointer {
     /// Makes the writer run any due checkpoint on its own thread, before it begins an entry.
     #[must_use]
     pub fn inline(state: &State, sync_log: SyncLog) -> Self {
-        *state.inner.inline.lock() = Some(sync_log);
+        *state.inner.inline_sync_log.lock() = Some(sync_log);
         let stop = Arc::new(AtomicBool::new(false));
         Self { state: state.clone(), stop, thread: Mutex::new(None) }
     }
@@ -64,7 +64,7 @@ impl Checkpointer {
 
 impl Drop for Checkpointer {
     fn drop(&mut self) {
-        *self.state.inner.inline.lock() = None;
+        *self.state.inner.inline_sync_log.lock() = None;
         self.stop.store(true, Ordering::Release);
         self.state.inner.gate.wake();
         if let Some(thread) = self.thread.lock().take()
@@ -78,9 +78,9 @@ impl Drop for Checkpointer {
 impl State {
     /// Runs a due checkpoint on the calling thread. Does nothing unless [`Checkpointer::inline`] is
     /// in use.
-    pub(super) fn run_inline(&self) -> Result<(), StateError> {
-        let Some(sync_log) = self.inner.inline.lock().clone() else { return Ok(()) };
-        if !self.inner.gate.due() {
+    pub(super) fn run_inline_checkpoint(&self) -> Result<(), StateError> {
+        let Some(sync_log) = self.inner.inline_sync_log.lock().clone() else { return Ok(()) };
+        if !self.inner.gate.is_checkpoint_due() {
             return Ok(());
         }
 
@@ -119,7 +119,7 @@ fn run(state: &State, sync_log: &SyncLog, stop: &AtomicBool) {
         if stop.load(Ordering::Acquire) || gate.check().is_err() {
             return;
         }
-        if !gate.due() {
+        if !gate.is_checkpoint_due() {
             continue;
         }
 

@@ -6,7 +6,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use super::packed::{common_prefix, sort_hint};
+use super::packed::{common_prefix, leading_bytes_as_u32};
 
 /// A group is split when it has more parts than this.
 const GROUP_PARTS_MAX: usize = if cfg!(test) { 4 } else { 128 };
@@ -59,7 +59,7 @@ impl<T> Default for Directory<T> {
 ///
 /// `hints` and `hint` are order-preserving prefixes of the items and of the key. If they are equal,
 /// `is_before(index)` must compare the full item with the key.
-fn last_before<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool) -> usize {
+fn find_floor_index<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool) -> usize {
     let mut from = 0;
     let mut to = hints.len();
     while from < to {
@@ -77,22 +77,23 @@ fn last_before<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool)
 impl<T> Directory<T> {
     /// Returns the slot of the part that covers `key`, or `None` if there are no parts.
     pub(super) fn find(&self, key: &[u8]) -> Option<Slot> {
-        let group = last_before(&self.starts, &key_start(key), |group_index| {
+        let group = find_floor_index(&self.starts, &key_start(key), |group_index| {
             *self.groups[group_index].lower_bounds[0] <= *key
         });
         let Group { prefix_len, hints, lower_bounds, .. } = self.groups.get(group)?;
-        let index = last_before(hints, &sort_hint(&key[*prefix_len..]), |part_index| {
-            *lower_bounds[part_index] <= *key
-        });
+        let index =
+            find_floor_index(hints, &leading_bytes_as_u32(&key[*prefix_len..]), |part_index| {
+                *lower_bounds[part_index] <= *key
+            });
         Some(Slot { group, index })
     }
 
     /// Iterates over the slots of the part that covers `key` and of all later parts.
     pub(super) fn iter_from(&self, key: &[u8]) -> impl Iterator<Item = Slot> + use<'_, T> {
-        std::iter::successors(self.find(key), |slot| self.after(*slot))
+        std::iter::successors(self.find(key), |slot| self.next_slot(*slot))
     }
 
-    fn after(&self, Slot { group, index }: Slot) -> Option<Slot> {
+    fn next_slot(&self, Slot { group, index }: Slot) -> Option<Slot> {
         if index + 1 < self.groups[group].parts.len() {
             return Some(Slot { group, index: index + 1 });
         }
@@ -109,23 +110,23 @@ impl<T> Directory<T> {
 
     /// Returns a part's exclusive upper bound, or `None` for the last part.
     pub(super) fn end(&self, slot: Slot) -> Option<&[u8]> {
-        self.after(slot).map(|next| self.lower_bound(next))
+        self.next_slot(slot).map(|next| self.lower_bound(next))
     }
 
     /// Adds a part. Its lower bound must be unique, and greater than that of the first part.
     pub(super) fn insert(&mut self, lower_bound: Box<[u8]>, part: T) {
-        let Some(before) = self.find(&lower_bound) else {
+        let Some(predecessor) = self.find(&lower_bound) else {
             return self.insert_group(0, vec![lower_bound], vec![part]);
         };
-        debug_assert!(*self.lower_bound(before) < *lower_bound);
+        debug_assert!(*self.lower_bound(predecessor) < *lower_bound);
 
-        let group = &mut self.groups[before.group];
-        let index = before.index + 1;
+        let group = &mut self.groups[predecessor.group];
+        let index = predecessor.index + 1;
         if group.parts.len() == group.parts.capacity() {
             // Grow in small steps. `Vec`'s doubling would waste a third of the directory's memory.
             group.parts.reserve_exact(GROUP_PARTS_MAX / 8);
         }
-        group.hints.insert(index, sort_hint(&lower_bound[group.prefix_len..]));
+        group.hints.insert(index, leading_bytes_as_u32(&lower_bound[group.prefix_len..]));
         group.lower_bounds.insert(index, lower_bound);
         group.parts.insert(index, part);
 
@@ -136,8 +137,8 @@ impl<T> Directory<T> {
             let parts = group.parts.split_off(half);
             group.lower_bounds.shrink_to_fit();
             group.parts.shrink_to_fit();
-            self.insert_group(before.group + 1, lower_bounds, parts);
-            self.rebuild_hints(before.group);
+            self.insert_group(predecessor.group + 1, lower_bounds, parts);
+            self.rebuild_hints(predecessor.group);
         }
     }
 
@@ -187,7 +188,7 @@ impl<T> Directory<T> {
             group.hints = group
                 .lower_bounds
                 .iter()
-                .map(|lower_bound| sort_hint(&lower_bound[prefix_len..]))
+                .map(|lower_bound| leading_bytes_as_u32(&lower_bound[prefix_len..]))
                 .collect();
         }
     }

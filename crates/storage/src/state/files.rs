@@ -91,11 +91,14 @@ pub(super) fn remove_obsolete(disk: &dyn Disk, dir: &Path) -> Result<(), StateEr
     let files = find(disk, dir)?;
     files.indexes.iter().try_for_each(|index| remove(disk, &index_path(dir, *index)))?;
 
-    let Some(older) = files.bases.len().checked_sub(2).map(|index| files.bases[index]) else {
+    let Some(previous_base) = files.bases.len().checked_sub(2).map(|index| files.bases[index])
+    else {
         return Ok(());
     };
-    let bases = files.bases.iter().filter(|base| **base < older).map(|base| base_path(dir, *base));
-    let redos = files.redos.iter().filter(|redo| **redo <= older).map(|redo| redo_path(dir, *redo));
+    let bases =
+        files.bases.iter().filter(|base| **base < previous_base).map(|base| base_path(dir, *base));
+    let redos =
+        files.redos.iter().filter(|redo| **redo <= previous_base).map(|redo| redo_path(dir, *redo));
     bases.chain(redos).for_each(|path| remove_best_effort(disk, &path));
     Ok(())
 }
@@ -136,12 +139,12 @@ pub(super) fn has_outdated_encryption(disk: &dyn Disk, dir: &Path) -> Result<boo
     let mut outdated = outdated_files(encrypted.inner(), dir, encrypted.keyring())
         .map_err(disk_error("read", dir))?;
 
-    let is_received = |path: &mut PathBuf| {
+    let is_incoming = |path: &mut PathBuf| {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
         name.starts_with(b"incoming-") || name.ends_with(b".part")
     };
-    for received in outdated.extract_if(.., is_received) {
-        remove(disk, &received)?;
+    for incoming in outdated.extract_if(.., is_incoming) {
+        remove(disk, &incoming)?;
     }
     Ok(!outdated.is_empty())
 }

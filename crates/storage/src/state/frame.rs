@@ -100,8 +100,8 @@ impl Frame {
     }
 
     pub(super) fn presence(&self) -> Presence {
-        let all = [Presence::New, Presence::Loaded, Presence::Unloaded];
-        all[usize::from(self.presence.load(Ordering::Relaxed))]
+        let variants = [Presence::New, Presence::Loaded, Presence::Unloaded];
+        variants[usize::from(self.presence.load(Ordering::Relaxed))]
     }
 
     pub(super) fn set_presence(&self, presence: Presence) {

@@ -28,7 +28,7 @@ pub(super) struct Frames {
     /// The frame at which background verification continues. It is either the first frame that has
     /// not been verified since startup, or a frame whose read has failed. `None` if nothing is left
     /// to verify.
-    unchecked: Mutex<Option<Slot>>,
+    verification_cursor: Mutex<Option<Slot>>,
     index_file: OnceLock<(Arc<dyn Disk>, PathBuf)>,
     is_index_invalidated: AtomicBool,
 }
@@ -58,16 +58,18 @@ impl Frames {
     /// file is corrupt, or if the sum of the digests differs from the sum in the file's marker.
     pub(super) fn read(
         mut reader: Reader,
-        mut each: impl FnMut(&[u8], u128),
+        mut visitor: impl FnMut(&[u8], u128),
     ) -> Result<Self, StateError> {
         let mut frames = Directory::default();
-        let mut rows = FrameSummaryBuilder::default();
+        let mut summary_builder = FrameSummaryBuilder::default();
 
         while reader
-            .visit_rows(|_, key, value| each(key, rows.add(key, value.unwrap_or(&[]))))?
+            .visit_rows(|_, key, value| {
+                visitor(key, summary_builder.add(key, value.unwrap_or(&[])))
+            })?
             .is_some()
         {
-            if let Some((first_key, summary)) = rows.finish(reader.location()) {
+            if let Some((first_key, summary)) = summary_builder.finish(reader.location()) {
                 frames.insert(first_key, Frame::new(summary));
             }
         }
@@ -77,8 +79,8 @@ impl Frames {
 
     /// Updates the file handle and path after the base file was renamed.
     pub(super) fn with_file(mut self, file: Arc<dyn DiskFile>, path: PathBuf) -> Self {
-        if let Some((old, info)) = &mut self.file {
-            *old = file;
+        if let Some((handle, info)) = &mut self.file {
+            *handle = file;
             info.path = path;
         }
         self
@@ -98,26 +100,26 @@ impl Frames {
     }
 
     /// Marks all frames as unverified, so that [`Frames::check_next`] reads them.
-    pub(super) fn unchecked(self) -> Self {
-        Self { unchecked: Mutex::new(self.frames.find(b"")), ..self }
+    pub(super) fn into_unverified(self) -> Self {
+        Self { verification_cursor: Mutex::new(self.frames.find(b"")), ..self }
     }
 
     pub(super) fn is_unchecked(&self) -> bool {
-        self.unchecked.lock().is_some()
+        self.verification_cursor.lock().is_some()
     }
 
     /// Verifies the checksums of the next unverified frames, about `bytes` in total.
     pub(super) fn check_next(&self, mut bytes: usize) -> Result<(), RowsError> {
-        let Some(first) = *self.unchecked.lock() else { return Ok(()) };
-        let mut rest = self.frames.iter_from(self.frames.lower_bound(first));
+        let Some(first) = *self.verification_cursor.lock() else { return Ok(()) };
+        let mut remaining_frames = self.frames.iter_from(self.frames.lower_bound(first));
 
         while bytes > 0
-            && let Some(slot) = rest.next()
+            && let Some(slot) = remaining_frames.next()
         {
-            bytes = bytes.saturating_sub(self.stored(&self.frames[slot])?.len());
+            bytes = bytes.saturating_sub(self.read_stored_bytes(&self.frames[slot])?.len());
         }
 
-        *self.unchecked.lock() = rest.next();
+        *self.verification_cursor.lock() = remaining_frames.next();
         Ok(())
     }
 
@@ -156,7 +158,7 @@ impl Frames {
     }
 
     /// Reads and verifies a frame's bytes as they are stored in the file.
-    pub(super) fn stored(&self, frame: &Frame) -> Result<Bytes, RowsError> {
+    pub(super) fn read_stored_bytes(&self, frame: &Frame) -> Result<Bytes, RowsError> {
         self.fetch(frame, |stored| check_frame(&stored).map(|()| stored))
     }
 
@@ -164,7 +166,7 @@ impl Frames {
     /// [`Frames::check_next`], unless a verification is already pending.
     pub(super) fn payload(&self, slot: Slot) -> Result<Bytes, RowsError> {
         self.fetch(&self.frames[slot], |stored| rows_in_frame(&stored)).inspect_err(|_| {
-            self.unchecked.lock().get_or_insert(slot);
+            self.verification_cursor.lock().get_or_insert(slot);
         })
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 /// Maximum number of recorded gaps. A new gap evicts the oldest.
 const GAPS_MAX: usize = 8;
 /// A gap is recorded only if a scan stepped over at least this many tombstones.
-const SKIPPED_MIN: usize = 32;
+const GAP_TOMBSTONES_MIN: usize = 32;
 
 /// A key range, `from <= key < to`, that is known to contain no rows.
 #[derive(Debug)]
@@ -27,8 +27,8 @@ pub(super) struct Gaps {
 impl Gaps {
     /// Returns the key at which a scan of `from..to` may start, skipping a known gap.
     pub(super) fn skip(&self, from: &[u8], to: &[u8]) -> Bytes {
-        let known = self.gaps.iter().find(|gap| gap.from <= from && from < gap.to);
-        match known {
+        let enclosing_gap = self.gaps.iter().find(|gap| gap.from <= from && from < gap.to);
+        match enclosing_gap {
             Some(gap) if gap.to < to => gap.to.clone(),
             Some(_) => Bytes::copy_from_slice(to),
             None => Bytes::copy_from_slice(from),
@@ -38,7 +38,7 @@ impl Gaps {
     /// Records that the range `from <= key < to` contains no rows. `skipped` is the number of
     /// tombstones that the scan stepped over; a range with few tombstones is not worth recording.
     pub(super) fn record_gap(&mut self, from: &[u8], to: &[u8], skipped: usize) {
-        if skipped < SKIPPED_MIN || from >= to {
+        if skipped < GAP_TOMBSTONES_MIN || from >= to {
             return;
         }
 
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn a_gap_is_skipped_until_it_is_written_into() {
         let mut gaps = Gaps::default();
-        gaps.record_gap(b"b", b"m", SKIPPED_MIN);
+        gaps.record_gap(b"b", b"m", GAP_TOMBSTONES_MIN);
 
         assert_eq!(gaps.skip(b"b", b"z"), "m");
         assert_eq!(gaps.skip(b"c", b"z"), "m");
@@ -96,8 +96,8 @@ mod tests {
     #[test]
     fn adjacent_gaps_are_merged() {
         let mut gaps = Gaps::default();
-        gaps.record_gap(b"b", b"f", SKIPPED_MIN);
-        gaps.record_gap(b"f", b"k", SKIPPED_MIN);
+        gaps.record_gap(b"b", b"f", GAP_TOMBSTONES_MIN);
+        gaps.record_gap(b"f", b"k", GAP_TOMBSTONES_MIN);
         assert_eq!(gaps.skip(b"b", b"z"), "k");
     }
 
@@ -105,7 +105,7 @@ mod tests {
     fn number_of_recorded_gaps_is_bounded() {
         let mut gaps = Gaps::default();
         for first in b'a'..=b'y' {
-            gaps.record_gap(&[first], &[first, 1], SKIPPED_MIN);
+            gaps.record_gap(&[first], &[first, 1], GAP_TOMBSTONES_MIN);
         }
         assert_eq!(gaps.gaps.len(), GAPS_MAX);
     }

@@ -52,25 +52,30 @@ pub(super) fn run(
     open_legacy: OpenLegacyRows<'_>,
     findings: &mut Vec<Finding>,
 ) -> Result<(), StateError> {
-    let found = files::find(disk, dir)?;
+    let state_files = files::find(disk, dir)?;
     let exists = |path: PathBuf| disk.exists(&path).map_err(disk_error("look for", &path));
 
     // Find the newest directory that has a `ready` file, which marks it as complete.
-    let mut ready = None;
-    for generation in &found.generations {
+    let mut ready_generation = None;
+    for generation in &state_files.generations {
         if exists(rows_dir(dir, *generation).join("ready"))? {
-            ready = Some(*generation);
+            ready_generation = Some(*generation);
         }
     }
 
-    if let Some(generation) = ready {
-        let rows = rows_dir(dir, generation);
-        if exists(rows.join("suspect"))? {
+    if let Some(generation) = ready_generation {
+        let legacy_dir = rows_dir(dir, generation);
+        if exists(legacy_dir.join("suspect"))? {
             let reason = "an earlier process found them damaged".to_owned();
             findings.push(Finding::RowsDamaged { reason });
         } else {
-            tracing::info!(path = %rows.display(), "importing the rows of an earlier release");
-            if let Err(error) = import_rows(disk, dir, &rows, &found, open_legacy, findings) {
+            tracing::info!(
+                path = %legacy_dir.display(),
+                "importing the rows of an earlier release"
+            );
+            if let Err(error) =
+                import_rows(disk, dir, &legacy_dir, &state_files, open_legacy, findings)
+            {
                 let Some(reason) = describe_damage(&error) else { return Err(error) };
                 findings.push(Finding::RowsDamaged { reason });
             }
@@ -79,14 +84,14 @@ pub(super) fn run(
 
     // Remove all legacy directories. The `ready` file goes first, so that a crash can't leave a
     // partly removed directory that looks complete.
-    for generation in found.generations {
-        let rows = rows_dir(dir, generation);
-        let ready_file = rows.join("ready");
+    for generation in state_files.generations {
+        let legacy_dir = rows_dir(dir, generation);
+        let ready_file = legacy_dir.join("ready");
         if exists(ready_file.clone())? {
             remove(disk, &ready_file)?;
-            disk.sync_dir(&rows).map_err(disk_error("sync", &rows))?;
+            disk.sync_dir(&legacy_dir).map_err(disk_error("sync", &legacy_dir))?;
         }
-        disk.remove_dir_all(&rows).map_err(disk_error("remove", &rows))?;
+        disk.remove_dir_all(&legacy_dir).map_err(disk_error("remove", &legacy_dir))?;
     }
 
     Ok(())
@@ -97,21 +102,21 @@ pub(super) fn run(
 fn import_rows(
     disk: &dyn Disk,
     dir: &Path,
-    rows: &Path,
-    found: &files::StateFiles,
+    legacy_dir: &Path,
+    state_files: &files::StateFiles,
     open_legacy: OpenLegacyRows<'_>,
     findings: &mut Vec<Finding>,
 ) -> Result<(), StateError> {
-    let legacy = open_legacy(rows)?;
-    let stored = legacy.marker()?.as_deref().map(Marker::decode).transpose()?;
-    let mut index = stored.as_ref().map(|marker| marker.index);
-    let newest = found.bases.last().copied();
+    let legacy = open_legacy(legacy_dir)?;
+    let stored_marker = legacy.marker()?.as_deref().map(Marker::decode).transpose()?;
+    let mut index = stored_marker.as_ref().map(|marker| marker.index);
+    let newest_base = state_files.bases.last().copied();
 
     // If the early release crashed during a checkpoint, sled may contain any part of that
     // checkpoint. Find the checkpoint's redo file, so that it can be applied on top of the rows.
-    let mut interrupted = None;
-    let mut marker = stored;
-    for redo in found.redos.iter().rev() {
+    let mut interrupted_redo = None;
+    let mut marker = stored_marker;
+    for redo in state_files.redos.iter().rev() {
         let head = match redo::read_head(disk, dir, *redo) {
             Ok(head) if head.previous <= index && index <= Some(head.marker.index) => head,
             Ok(_) => continue,
@@ -121,7 +126,7 @@ fn import_rows(
 
         match redo::read(disk, dir, &[*redo]) {
             Ok(_) => {
-                interrupted = Some(*redo);
+                interrupted_redo = Some(*redo);
                 index = Some(head.marker.index);
                 findings.push(Finding::CheckpointFinished { index: head.marker.index });
                 marker = Some(head.marker);
@@ -143,8 +148,8 @@ fn import_rows(
     };
 
     // The legacy rows are obsolete if a base file is ahead of them.
-    if newest > index {
-        let base = newest.unwrap_or(0);
+    if newest_base > index {
+        let base = newest_base.unwrap_or(0);
         let rows = index;
         findings.push(Finding::BaseAhead { base, rows });
         return Ok(());
@@ -152,12 +157,12 @@ fn import_rows(
 
     // The base file may exist already, for example from an import that crashed later on.
     let path = base_path(dir, marker.index);
-    if newest == index && BaseReader::verify(disk, &path).is_ok() {
+    if newest_base == index && BaseReader::verify(disk, &path).is_ok() {
         return Ok(());
     }
 
     let mut from = Vec::new();
-    let mut page = || {
+    let mut next_page = || {
         let page = legacy.page(&from, PAGE_ROWS)?;
         if let Some((last, _)) = page.last() {
             // Appending a zero byte gives the smallest key after `last`.
@@ -166,12 +171,12 @@ fn import_rows(
         Ok(page)
     };
 
-    let changes = RedoFiles::open(disk, dir, interrupted.as_slice())?;
-    base::write_pages(disk, dir, &marker, &mut page, changes)?;
+    let changes = RedoFiles::open(disk, dir, interrupted_redo.as_slice())?;
+    base::write_pages(disk, dir, &marker, &mut next_page, changes)?;
 
     // Remove the redo files. The new base file already has their changes up to its index, and they
     // don't form a chain from an older base file.
-    for redo in &found.redos {
+    for redo in &state_files.redos {
         remove(disk, &files::redo_path(dir, *redo))?;
     }
     Ok(())
@@ -231,13 +236,15 @@ mod tests {
     /// to index `redo`, and a directory of rows.
     fn legacy_disk(base: Option<u64>, redo: Option<u64>) -> MemDisk {
         let disk = MemDisk::new();
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (state, _) = State::open(shared, Path::new(DIR), StateOptions::default()).unwrap();
+        let shared_disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let (state, _) = State::open(shared_disk, Path::new(DIR), StateOptions::default()).unwrap();
 
         // Let the current code write the base file and the redo file.
-        let mut at = 0;
-        for (index, is_base) in
-            base.map(|at| (at, true)).into_iter().chain(redo.map(|at| (at, false)))
+        let mut applied_index = 0;
+        for (index, is_base) in base
+            .map(|log_index| (log_index, true))
+            .into_iter()
+            .chain(redo.map(|log_index| (log_index, false)))
         {
             let apply = |index: u64| {
                 let mut changes = state.begin().unwrap();
@@ -246,7 +253,7 @@ mod tests {
             };
 
             // An extra checkpoint makes the wanted redo file cover only one log entry.
-            if !is_base && at + 1 < index {
+            if !is_base && applied_index + 1 < index {
                 apply(index - 1);
                 state.checkpoint(&|_| Ok(())).unwrap();
             }
@@ -256,15 +263,17 @@ mod tests {
             if is_base {
                 state.build_base().unwrap();
             }
-            at = index;
+            applied_index = index;
         }
         drop(state);
 
         // Remove every file except the requested base file and redo file.
         let dir = Path::new(DIR);
         for name in disk.list(dir).unwrap() {
-            let retained =
-                [base.map(|at| base_path(dir, at)), redo.map(|at| files::redo_path(dir, at))];
+            let retained = [
+                base.map(|log_index| base_path(dir, log_index)),
+                redo.map(|log_index| files::redo_path(dir, log_index)),
+            ];
             if !retained.iter().flatten().any(|path| path.ends_with(&name)) {
                 disk.remove(&dir.join(name)).unwrap();
             }
@@ -284,11 +293,11 @@ mod tests {
     fn open(disk: &MemDisk, legacy: &TestRows) -> Result<OpenReport, StateError> {
         let location = Location { disk: Arc::new(disk.clone()), dir: DIR.into() };
         let open_legacy: OpenLegacyRows<'_> = &|_| Ok(Box::new(legacy.clone()));
-        recover(&location, open_legacy, false).map(|found| found.report)
+        recover(&location, open_legacy, false).map(|recovered| recovered.report)
     }
 
     /// Asserts that the state reopens at `index` with all its rows and no findings.
-    fn check(disk: &MemDisk, index: u64) {
+    fn assert_reopens_at(disk: &MemDisk, index: u64) {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (state, report) = State::open(shared, Path::new(DIR), StateOptions::default()).unwrap();
         assert_eq!((report.applied, report.findings), (Some(marker(index)), vec![]));
@@ -305,17 +314,17 @@ mod tests {
         // and the index in their marker. In the last case, a crash interrupted checkpoint 3 when
         // only half of its rows had been copied to sled.
         let half: Rows = rows(3).into_iter().filter(|(key, _)| key[8] % 2 == 0).collect();
-        let copied: Rows = rows(2).into_iter().chain(half).collect();
+        let partly_copied: Rows = rows(2).into_iter().chain(half).collect();
         let cases = [
             (None, None, rows(3), 3),
             (Some(1), None, rows(3), 3),
             (Some(3), None, rows(3), 3),
-            (Some(1), Some(3), copied, 2),
+            (Some(1), Some(3), partly_copied, 2),
         ];
 
-        let mut cuts = 0;
-        for (base, redo, rows, at) in cases {
-            let legacy = TestRows { rows, marker: Some(marker(at)) };
+        let mut crash_count = 0;
+        for (base, redo, rows, marker_index) in cases {
+            let legacy = TestRows { rows, marker: Some(marker(marker_index)) };
             // Fail the power after 0, 1, 2, … disk calls, until the import finishes first.
             for calls in 0.. {
                 let disk = legacy_disk(base, redo);
@@ -325,15 +334,15 @@ mod tests {
 
                 let reopened = open(&disk, &legacy).unwrap();
                 assert_eq!(reopened.applied, Some(marker(3)), "{base:?}, {redo:?}: call {calls}");
-                check(&disk, 3);
-                cuts += 1;
+                assert_reopens_at(&disk, 3);
+                crash_count += 1;
                 if opened.is_ok() {
                     break;
                 }
             }
         }
 
-        assert!(cuts > 40, "{cuts}");
+        assert!(crash_count > 40, "{crash_count}");
     }
 
     #[test]
@@ -346,7 +355,7 @@ mod tests {
         let report = open(&disk, &legacy).unwrap();
         assert!(matches!(report.findings[..], [Finding::RowsDamaged { .. }]), "{report:?}");
         assert!(report.rebuilt);
-        check(&disk, 2);
+        assert_reopens_at(&disk, 2);
     }
 
     #[test]
@@ -355,6 +364,6 @@ mod tests {
         let disk = legacy_disk(Some(3), None);
         let report = open(&disk, &legacy).unwrap();
         assert_eq!(report.findings, [Finding::BaseAhead { base: 3, rows: Some(1) }]);
-        check(&disk, 3);
+        assert_reopens_at(&disk, 3);
     }
 }

@@ -40,7 +40,7 @@ impl State {
     /// [`StateError::Damaged`] or [`StateError::Digest`] if the file is corrupt; and I/O errors.
     pub fn receive(&self, file: &Path) -> Result<ReceivedBase, StateError> {
         let disk = self.inner.location.disk.as_ref();
-        self.refuse_older(base::info(disk, file)?.marker.index)?;
+        self.refuse_older(base::read_info(disk, file)?.marker.index)?;
         let loaded = LoadedBase::read(disk, Some(file), &ReplayedChanges::default())?;
         Ok(ReceivedBase { file: file.to_owned(), loaded })
     }
@@ -91,11 +91,12 @@ impl State {
         let loaded = load()?;
         self.refuse_older(loaded.marker.as_ref().map_or(0, |marker| marker.index))?;
 
-        let marker = self.switch(file, loaded).map_err(|error| self.stop_on_error(error))?;
+        let marker =
+            self.switch_to_base(file, loaded).map_err(|error| self.stop_on_error(error))?;
         *durable = Some(marker.clone());
         self.inner.checkpointed.store(marker.index, Ordering::Release);
 
-        if let Err(error) = self.clean_up_below(marker.index) {
+        if let Err(error) = self.remove_replaced_files(marker.index) {
             tracing::warn!(%error, "replaced files could not be removed yet");
         }
         Ok(marker)
@@ -113,11 +114,11 @@ impl State {
 
     /// Replaces the state with the received base file. The rename is the commit point: after it, a
     /// restart uses the received file.
-    fn switch(&self, file: &Path, mut loaded: LoadedBase) -> Result<Marker, StateError> {
-        let place = &self.inner.location;
-        let disk = place.disk.as_ref();
+    fn switch_to_base(&self, file: &Path, mut loaded: LoadedBase) -> Result<Marker, StateError> {
+        let location = &self.inner.location;
+        let disk = location.disk.as_ref();
         let marker = loaded.marker.clone().unwrap_or_else(|| unreachable!("a base has a marker"));
-        let path = base_path(&place.dir, marker.index);
+        let path = base_path(&location.dir, marker.index);
 
         // The code that downloaded the file may not have fsynced it.
         let received = disk.open(file).map_err(disk_error("open", file))?;
@@ -130,21 +131,21 @@ impl State {
         self.discard_sled()?;
         let layers =
             Layers::new(loaded, ReplayedChanges::default(), self.inner.options.memory_bytes);
-        let old = std::mem::replace(&mut *self.inner.layers.write(), layers);
+        let old_layers = std::mem::replace(&mut *self.inner.layers.write(), layers);
 
         self.inner.base_is_only_copy.store(true, Ordering::Release);
         self.inner.has_outdated_encryption.store(false, Ordering::Release);
         self.inner.fallback_bytes.store(0, Ordering::Release);
         self.inner.redo_bytes.store(0, Ordering::Release);
 
-        drop(old);
+        drop(old_layers);
         self.update_accounting();
         Ok(marker)
     }
 
     /// Removes the files that the base file installed at `index` has made obsolete. They are freed
     /// at once instead of gradually, because Raft is waiting for the install to finish.
-    fn clean_up_below(&self, index: u64) -> Result<(), StateError> {
+    fn remove_replaced_files(&self, index: u64) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = &self.inner.location.dir;
         let StateFiles { redos, bases, indexes, incoming, .. } = find(disk, dir)?;

@@ -69,9 +69,9 @@ fn pinned_bytes(key: &[u8], value: &[u8]) -> usize {
 }
 
 impl Layers {
-    pub(super) fn new(loaded: LoadedBase, redone: ReplayedChanges, memory_bytes: usize) -> Self {
+    pub(super) fn new(loaded: LoadedBase, replayed: ReplayedChanges, memory_bytes: usize) -> Self {
         let LoadedBase { base, pinned, marker, .. } = loaded;
-        let ReplayedChanges { table, mut tally } = redone;
+        let ReplayedChanges { table, mut tally } = replayed;
 
         // The replayed changes come from redo files, so they count as already checkpointed.
         tally.record_freeze(REPLAYED_WRITE);
@@ -80,7 +80,7 @@ impl Layers {
         Self {
             rows: Arc::new(Rows::new(base, table, memory_bytes)),
             sled: None,
-            active: Overlay::after(REPLAYED_WRITE),
+            active: Overlay::starting_after(REPLAYED_WRITE),
             frozen: None,
             checkpointed: REPLAYED_WRITE,
             tally,
@@ -160,7 +160,7 @@ impl Layers {
         for (key, value) in &writes {
             let key = &key[..];
             let value = value.as_deref();
-            let replaced = table.put(key, value, self.active.last() + 1);
+            let replaced = table.put(key, value, self.active.last_write() + 1);
             self.active.push((key, value), replaced.map(|old| old.number));
             self.tally.add(key, value, replaced);
             self.touched.get_mut().add(key, value);
@@ -193,7 +193,7 @@ impl Layers {
         let marker = self.marker.clone()?;
 
         let overlay = self.active.freeze();
-        self.tally.record_freeze(overlay.last());
+        self.tally.record_freeze(overlay.last_write());
         self.frozen = Some(Arc::new(FrozenOverlay { overlay, marker }));
         self.frozen.clone()
     }
@@ -206,11 +206,11 @@ impl Layers {
     /// its buffers. The caller drops `written` outside the lock, which frees the remaining memory.
     pub(super) fn release_frozen(&mut self, written: &mut Arc<FrozenOverlay>) {
         self.frozen = None;
-        self.checkpointed = written.overlay.last();
+        self.checkpointed = written.overlay.last_write();
         self.tally.record_checkpoint();
 
         if let Some(written) = Arc::get_mut(written) {
-            self.active.reuse(&mut written.overlay);
+            self.active.recycle_chunks(&mut written.overlay);
         }
     }
 
@@ -241,8 +241,8 @@ impl Layers {
         let uncommitted =
             uncommitted.map(|uncommitted| uncommitted.range::<[u8], _>(key_range(from, to)));
         let mut uncommitted = uncommitted.into_iter().flatten().peekable();
-        let mut found = Vec::new();
-        let copy = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
+        let mut results = Vec::new();
+        let copy_unless_removed = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
             value.clone().map(|value| (Bytes::copy_from_slice(key), value))
         };
 
@@ -251,23 +251,27 @@ impl Layers {
             let earlier = std::iter::from_fn(|| {
                 uncommitted.next_if(|(pending_key, _)| pending_key[..] < key[..])
             });
-            found.extend(earlier.filter_map(copy).take(rows_max - found.len()));
+            results.extend(earlier.filter_map(copy_unless_removed).take(rows_max - results.len()));
 
             // Then add the committed row, unless an uncommitted write replaces or removes it.
-            if found.len() < rows_max {
-                found.extend(
+            if results.len() < rows_max {
+                results.extend(
                     uncommitted
                         .next_if(|(pending_key, _)| **pending_key == key)
-                        .map_or(Some((key, value)), copy),
+                        .map_or(Some((key, value)), copy_unless_removed),
                 );
             }
 
-            if found.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if results.len() < rows_max {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         })?;
 
         // Add the uncommitted rows that sort after the last committed row.
-        found.extend(uncommitted.filter_map(copy).take(rows_max - found.len()));
-        Ok(found)
+        results.extend(uncommitted.filter_map(copy_unless_removed).take(rows_max - results.len()));
+        Ok(results)
     }
 
     /// Passes the rows of all committed entries with `from <= key < to` to `visitor`, in order.
@@ -292,15 +296,15 @@ impl Layers {
 
         // Count the tombstones before the first row, so that later scans can skip them.
         let mut removals = 0;
-        let mut first = None;
+        let mut first_key = None;
         let each_row = |row: Row<'_>| {
             let Some(value) = row.value else {
-                removals += usize::from(first.is_none());
+                removals += usize::from(first_key.is_none());
                 return ControlFlow::Continue(());
             };
 
             let key = Bytes::from(row.key());
-            first.get_or_insert_with(|| key.clone());
+            first_key.get_or_insert_with(|| key.clone());
             visitor(key, Bytes::copy_from_slice(value))
         };
 
@@ -309,7 +313,7 @@ impl Layers {
             None => self.rows.visit((&start, to), mode, each_row),
         }?;
 
-        self.gaps.lock().record_gap(from, first.as_deref().unwrap_or(to), removals);
+        self.gaps.lock().record_gap(from, first_key.as_deref().unwrap_or(to), removals);
         Ok(())
     }
 }

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn every_flipped_bit_is_detected() {
         let encoded = sample().encode();
         for bit in 0..encoded.len() * 8 {
             let mut flipped = encoded.clone();
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_is_noticed() {
+    fn every_truncation_is_detected() {
         let encoded = sample().encode();
         for len in 0..encoded.len() {
             assert_eq!(Marker::decode(&encoded[..len]), Err(MarkerError::Damaged));

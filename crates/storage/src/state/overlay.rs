@@ -22,7 +22,7 @@ pub(super) struct Overlay {
     /// The storage slot of each write. A slot is empty if a later write has replaced it.
     slots: Vec<Slot>,
     chunks: Vec<Vec<u8>>,
-    spare: Vec<Vec<u8>>,
+    spare_chunks: Vec<Vec<u8>>,
     bytes: usize,
 }
 
@@ -36,12 +36,12 @@ struct Slot {
 
 impl Overlay {
     /// Creates an empty overlay whose first write will follow `previous_write`.
-    pub(super) fn after(previous_write: WriteNumber) -> Self {
+    pub(super) fn starting_after(previous_write: WriteNumber) -> Self {
         Self { previous_write, ..Self::default() }
     }
 
     /// Returns the number of the most recent write.
-    pub(super) fn last(&self) -> WriteNumber {
+    pub(super) fn last_write(&self) -> WriteNumber {
         self.previous_write + self.writes() as u64
     }
 
@@ -64,9 +64,10 @@ impl Overlay {
     pub(super) fn push(&mut self, row: StoredRow<'_>, replaced: Option<WriteNumber>) {
         // If this overlay holds the replaced write, empty its slot, and reuse the space if the new
         // row fits.
-        let earlier = replaced.and_then(|number| number.checked_sub(self.previous_write + 1));
+        let earlier_index = replaced.and_then(|number| number.checked_sub(self.previous_write + 1));
         let bytes = row_bytes(row);
-        let slot = match earlier.map(|index| std::mem::take(&mut self.slots[index as usize])) {
+        let slot = match earlier_index.map(|index| std::mem::take(&mut self.slots[index as usize]))
+        {
             Some(slot) if bytes <= slot.bytes as usize => slot,
             // The row has grown and will probably grow again, so allocate 25 % extra.
             Some(_) => self.allocate_slot(bytes + bytes / 4),
@@ -86,7 +87,7 @@ impl Overlay {
             self.chunks.push(if bytes > CHUNK_BYTES / 4 {
                 Vec::with_capacity(bytes)
             } else {
-                self.spare.pop().unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES))
+                self.spare_chunks.pop().unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES))
             });
             self.chunks.len() - 1
         });
@@ -99,15 +100,18 @@ impl Overlay {
 
     /// Moves all writes into the returned overlay, leaving `self` empty.
     pub(super) fn freeze(&mut self) -> Self {
-        let next = Self { spare: std::mem::take(&mut self.spare), ..Self::after(self.last()) };
+        let next = Self {
+            spare_chunks: std::mem::take(&mut self.spare_chunks),
+            ..Self::starting_after(self.last_write())
+        };
         std::mem::replace(self, next)
     }
 
     /// Recycles the chunks of an overlay that was written to disk.
-    pub(super) fn reuse(&mut self, written: &mut Self) {
+    pub(super) fn recycle_chunks(&mut self, written: &mut Self) {
         let chunks = written.chunks.extract_if(.., |chunk| chunk.capacity() == CHUNK_BYTES);
-        self.spare.extend(chunks.take(SPARE_CHUNKS_MAX - self.spare.len()));
-        self.spare.iter_mut().for_each(Vec::clear);
+        self.spare_chunks.extend(chunks.take(SPARE_CHUNKS_MAX - self.spare_chunks.len()));
+        self.spare_chunks.iter_mut().for_each(Vec::clear);
     }
 
     /// Returns the latest write of each key, in key order.
@@ -132,11 +136,11 @@ mod tests {
 
     #[test]
     fn growing_row_uses_a_bounded_multiple_of_its_size() {
-        let mut overlay = Overlay::after(7);
+        let mut overlay = Overlay::starting_after(7);
         let value = vec![1; 100_000];
         overlay.push((b"b", None), Some(7));
         for len in (0..=value.len()).step_by(100) {
-            overlay.push((b"a", Some(&value[..len])), (len > 0).then(|| overlay.last()));
+            overlay.push((b"a", Some(&value[..len])), (len > 0).then(|| overlay.last_write()));
         }
 
         assert!(overlay.sorted().eq([(&b"a"[..], Some(&value[..])), (b"b", None)]));

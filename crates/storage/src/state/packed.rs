@@ -19,7 +19,7 @@ pub(super) const KEY_BYTES_MAX: usize = (1 << 15) - 1;
 /// Maximum size of a piece, unless it contains only one row.
 pub(super) const PIECE_BYTES_MAX: usize = 7 << 10;
 /// The value length that marks a removal (tombstone).
-const REMOVED: u32 = u32::MAX;
+const TOMBSTONE_VALUE_LEN: u32 = u32::MAX;
 /// Size of the row header, which precedes the key suffix.
 const HEAD_BYTES: usize = 8 + 4;
 
@@ -99,7 +99,7 @@ pub(super) struct PackedRows {
 #[derive(Clone, Copy)]
 struct Slot {
     /// The first four bytes of the row's key suffix, as a big-endian number.
-    hint: u32,
+    leading_bytes: u32,
     offset: u32,
 }
 
@@ -125,15 +125,15 @@ impl PackedRows {
         debug_assert!(rows.windows(2).all(|pair| pair[0].cmp_key(&pair[1].key()).is_lt()));
 
         // The keys are sorted, so a prefix of both the first and the last key is common to all.
-        let first = rows.first().map(Row::key).unwrap_or_default();
+        let first_key = rows.first().map(Row::key).unwrap_or_default();
         let prefix_len = match rows {
-            [_, .., last] => common_prefix(&first, &last.key()),
+            [_, .., last] => common_prefix(&first_key, &last.key()),
             _ => 0,
         };
 
         let len = prefix_len + rows.iter().map(|row| row.encoded_len() - prefix_len).sum::<usize>();
         let mut bytes = Vec::with_capacity(capacity_for(len, rows.len()));
-        bytes.extend_from_slice(&first[..prefix_len]);
+        bytes.extend_from_slice(&first_key[..prefix_len]);
         bytes.resize(len, 0);
 
         let slots = Vec::with_capacity(size_class(rows.len() + 1));
@@ -156,18 +156,18 @@ impl PackedRows {
         assert!(row.number >> 48 == 0, "the write counter has overflowed: restart the node");
 
         let suffix_len = row.key_len() - self.prefix_len;
-        let mut to = &mut self.bytes[offset..];
+        let mut output = &mut self.bytes[offset..];
         // The first word packs the write number (48 bits) and the suffix length (16 bits).
-        to.put_u64_ne(row.number << 16 | suffix_len as u64);
-        to.put_u32_ne(row.value.map_or(REMOVED, |value| value.len() as u32));
+        output.put_u64_ne(row.number << 16 | suffix_len as u64);
+        output.put_u32_ne(row.value.map_or(TOMBSTONE_VALUE_LEN, |value| value.len() as u32));
 
         // Write the key without the common prefix, which may end in `head` or in `tail`.
-        to.put_slice(&row.head[self.prefix_len.min(row.head.len())..]);
-        to.put_slice(&row.tail[self.prefix_len.saturating_sub(row.head.len())..]);
-        to.put_slice(row.value.unwrap_or_default());
+        output.put_slice(&row.head[self.prefix_len.min(row.head.len())..]);
+        output.put_slice(&row.tail[self.prefix_len.saturating_sub(row.head.len())..]);
+        output.put_slice(row.value.unwrap_or_default());
 
-        let hint = sort_hint(&self.bytes[offset + HEAD_BYTES..][..suffix_len]);
-        Slot { hint, offset: u32::try_from(offset).expect("a piece is far below 4 GiB") }
+        let leading_bytes = leading_bytes_as_u32(&self.bytes[offset + HEAD_BYTES..][..suffix_len]);
+        Slot { leading_bytes, offset: u32::try_from(offset).expect("a piece is far below 4 GiB") }
     }
 
     /// Inserts or overwrites a row or tombstone in place, and returns the metadata of the replaced
@@ -178,9 +178,9 @@ impl PackedRows {
         key: &[u8],
         row: &Row<'_>,
     ) -> Result<Option<ReplacedRow>, DoesNotFit> {
-        let found =
+        let search_result =
             self.find_suffix(key.strip_prefix(&self.bytes[..self.prefix_len]).ok_or(DoesNotFit)?);
-        let (offset, old_bytes, replaced) = match found.map(|index| self.slots[index]) {
+        let (offset, old_bytes, replaced) = match search_result.map(|index| self.slots[index]) {
             Ok(slot) => {
                 let old = self.row(slot);
                 (slot.offset as usize, old.encoded_len() - self.prefix_len, Some(old.replaced()))
@@ -190,8 +190,8 @@ impl PackedRows {
 
         // Only a piece with a single row may exceed the size limit.
         let new_bytes = row.encoded_len() - self.prefix_len;
-        let has_others = self.len() > usize::from(found.is_ok());
-        if has_others && self.bytes.len() - old_bytes + new_bytes > PIECE_BYTES_MAX {
+        let has_other_rows = self.len() > usize::from(search_result.is_ok());
+        if has_other_rows && self.bytes.len() - old_bytes + new_bytes > PIECE_BYTES_MAX {
             return Err(DoesNotFit);
         }
 
@@ -199,7 +199,7 @@ impl PackedRows {
             self.move_rows(offset + old_bytes, offset + new_bytes);
         }
         let slot = self.write(offset, row);
-        if let Err(index) = found {
+        if let Err(index) = search_result {
             self.slots.reserve_exact(size_class(self.len() + 1) - self.len());
             self.slots.insert(index, slot);
         }
@@ -242,12 +242,17 @@ impl PackedRows {
 
     fn row(&self, slot: Slot) -> Row<'_> {
         let mut stored = &self.bytes[slot.offset as usize..];
-        let first = stored.get_u64_ne();
+        let number_and_suffix_len = stored.get_u64_ne();
         let value_len = stored.get_u32_ne();
 
-        let (tail, value) = stored.split_at(usize::from(first as u16));
-        let value = (value_len != REMOVED).then(|| &value[..value_len as usize]);
-        Row { head: &self.bytes[..self.prefix_len], tail, value, number: first >> 16 }
+        let (tail, value) = stored.split_at(usize::from(number_and_suffix_len as u16));
+        let value = (value_len != TOMBSTONE_VALUE_LEN).then(|| &value[..value_len as usize]);
+        Row {
+            head: &self.bytes[..self.prefix_len],
+            tail,
+            value,
+            number: number_and_suffix_len >> 16,
+        }
     }
 
     /// Returns the rows and removals starting at `index`.
@@ -266,9 +271,9 @@ impl PackedRows {
     }
 
     fn find_suffix(&self, suffix: &[u8]) -> Result<usize, usize> {
-        let hint = sort_hint(suffix);
+        let leading_bytes = leading_bytes_as_u32(suffix);
         self.slots.binary_search_by(|slot| {
-            slot.hint.cmp(&hint).then_with(|| self.row(*slot).tail.cmp(suffix))
+            slot.leading_bytes.cmp(&leading_bytes).then_with(|| self.row(*slot).tail.cmp(suffix))
         })
     }
 
@@ -280,7 +285,7 @@ impl PackedRows {
 
 /// Returns the first four bytes, padded with zeros, as a big-endian number. If the numbers of two
 /// byte strings differ, the strings sort in the same order as the numbers.
-pub(super) fn sort_hint(bytes: &[u8]) -> u32 {
+pub(super) fn leading_bytes_as_u32(bytes: &[u8]) -> u32 {
     let padded = || std::array::from_fn(|index| bytes.get(index).copied().unwrap_or(0));
     u32::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(padded))
 }
@@ -308,7 +313,7 @@ mod tests {
     /// Generates rows with similar keys, including tombstones and a few large values.
     fn rows() -> impl Strategy<Value = Rows> {
         let key = (0_usize..4, proptest::collection::vec(0_u8..2, 0..7))
-            .prop_map(|(same, suffix)| [vec![7; same], suffix].concat());
+            .prop_map(|(prefix_len, suffix)| [vec![7; prefix_len], suffix].concat());
         let value = prop_oneof![
             16 => proptest::collection::vec(any::<u8>(), 0..9).prop_map(Some),
             4 => Just(None),
@@ -319,7 +324,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_are_found_as_they_were_written(mut model in rows(), probes in rows()) {
+        fn piece_matches_a_btree_map_after_random_writes(mut model in rows(), probes in rows()) {
             let mut packed = pack(&model);
             // Overwrite every third row, then write more rows. Skip writes that don't fit.
             let resized = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));

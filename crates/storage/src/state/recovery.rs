@@ -103,9 +103,9 @@ pub(super) fn recover(
     let mut findings = Vec::new();
     import::run(disk, dir, open_legacy, &mut findings)?;
 
-    let found = files::find(disk, dir)?;
+    let state_files = files::find(disk, dir)?;
     let report = OpenReport { findings, ..OpenReport::default() };
-    let recovered = Recovery { location, uses_index, disk, dir, found, report }.run()?;
+    let recovered = Recovery { location, uses_index, disk, dir, state_files, report }.run()?;
 
     for finding in &recovered.report.findings {
         tracing::warn!(?finding, "opening the state");
@@ -118,21 +118,21 @@ struct Recovery<'p> {
     uses_index: bool,
     disk: &'p dyn Disk,
     dir: &'p Path,
-    found: StateFiles,
+    state_files: StateFiles,
     report: OpenReport,
 }
 
 impl Recovery<'_> {
     fn run(mut self) -> Result<RecoveredState, StateError> {
         // Try the base files from the newest to the oldest.
-        let mut damaged = None;
-        for base in self.found.bases.clone().into_iter().rev() {
+        let mut first_error = None;
+        for base in self.state_files.bases.clone().into_iter().rev() {
             match self.load_from_base(Some(base)) {
                 Ok((loaded, changes)) => return self.finish(loaded, changes),
                 Err(error) => {
                     let Some(reason) = describe_damage(&error) else { return Err(error) };
                     self.report.findings.push(Finding::BaseDamaged { index: base, reason });
-                    damaged.get_or_insert(error);
+                    first_error.get_or_insert(error);
                 }
             }
         }
@@ -140,10 +140,10 @@ impl Recovery<'_> {
         // No base file is usable, so replay the redo files onto the empty state. The redo files
         // reach back that far only until the second base file is written.
         let (loaded, changes) = self.load_from_base(None)?;
-        match damaged {
-            Some(base) if loaded.marker.is_none() => {
+        match first_error {
+            Some(base_error) if loaded.marker.is_none() => {
                 let rows = "the changes before it are missing".to_owned();
-                Err(StateError::Lost { rows, base: Box::new(base) })
+                Err(StateError::Lost { rows, base: Box::new(base_error) })
             }
             _ => self.finish(loaded, changes),
         }
@@ -155,26 +155,28 @@ impl Recovery<'_> {
         base: Option<u64>,
     ) -> Result<(LoadedBase, ReplayedChanges), StateError> {
         let path = base.map(|base| base_path(self.dir, base));
-        let (changes, last) = self.read_redo_chain(base)?;
+        let (changes, last_marker) = self.read_redo_chain(base)?;
 
         if let Some(mut loaded) = base.and_then(|base| self.open_with_index(base, &changes)) {
-            loaded.marker = last.or(loaded.marker);
+            loaded.marker = last_marker.or(loaded.marker);
             return Ok((loaded, changes));
         }
 
         // Without an index file, read all rows, and verify their digest against the marker of the
         // last redo file.
         let mut loaded = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
-        let (Some(last), Some(sums)) = (last, loaded.sums) else { return Ok((loaded, changes)) };
-        match last.check(sums.digest) {
+        let (Some(last_marker), Some(sums)) = (last_marker, loaded.sums) else {
+            return Ok((loaded, changes));
+        };
+        match last_marker.check(sums.digest) {
             Ok(()) => {
-                loaded.marker = Some(last);
+                loaded.marker = Some(last_marker);
                 Ok((loaded, changes))
             }
             Err(error) => {
                 // The redo files produce a different state than their marker describes. Use the
                 // base file alone: the log still contains the later writes.
-                let index = last.index;
+                let index = last_marker.index;
                 let reason = error.to_string();
                 self.report.findings.push(Finding::RedoDamaged { index, reason });
                 let changes = ReplayedChanges::default();
@@ -188,7 +190,7 @@ impl Recovery<'_> {
     /// missing or unusable. The caller then reads the whole base file, which also detects whether
     /// the base file itself is corrupt.
     fn open_with_index(&self, base: u64, changes: &ReplayedChanges) -> Option<LoadedBase> {
-        if !self.uses_index || !self.found.indexes.contains(&base) {
+        if !self.uses_index || !self.state_files.indexes.contains(&base) {
             return None;
         }
 
@@ -206,7 +208,7 @@ impl Recovery<'_> {
         // Determine the chain from the file headers alone.
         let mut chain = Vec::new();
         let mut markers = Vec::new();
-        for redo in self.found.redos.clone() {
+        for redo in self.state_files.redos.clone() {
             if Some(redo) <= index {
                 continue;
             }
@@ -254,35 +256,37 @@ impl Recovery<'_> {
         changes: ReplayedChanges,
     ) -> Result<RecoveredState, StateError> {
         let applied = loaded.marker.as_ref().map(|marker| marker.index);
-        let used = loaded.base.info().map(|info| info.marker.index);
+        let opened_base = loaded.base.info().map(|info| info.marker.index);
 
         // Remove the redo files that are ahead of the opened state: they are corrupt or follow a
         // gap. The log still contains their writes, and the next checkpoints store them again.
-        for redo in self.found.redos.iter().filter(|redo| Some(**redo) > applied) {
+        for redo in self.state_files.redos.iter().filter(|redo| Some(**redo) > applied) {
             remove(self.disk, &files::redo_path(self.dir, *redo))?;
         }
 
         // Base files newer than the opened one are corrupt. Remove those that the state has caught
         // up with through redo files.
-        for damaged in self.found.bases.iter().filter(|base| Some(**base) > used) {
+        for damaged in self.state_files.bases.iter().filter(|base| Some(**base) > opened_base) {
             if Some(*damaged) <= applied {
                 remove(self.disk, &base_path(self.dir, *damaged))?;
             }
         }
 
         // Remove snapshot downloads that are not ahead of the state.
-        for incoming in self.found.incoming.iter().filter(|index| Some(**index) <= applied) {
+        for incoming in self.state_files.incoming.iter().filter(|index| Some(**index) <= applied) {
             remove(self.disk, &incoming_path(self.dir, *incoming))?;
         }
 
         // Keep only the index file through which the base file was opened. `sums` is `None` exactly
         // if an index file was used.
-        let used_index = used.filter(|_| loaded.sums.is_none());
-        for index in self.found.indexes.iter().filter(|index| Some(**index) != used_index) {
+        let used_index_file = opened_base.filter(|_| loaded.sums.is_none());
+        for index in
+            self.state_files.indexes.iter().filter(|index| Some(**index) != used_index_file)
+        {
             remove(self.disk, &index_path(self.dir, *index))?;
         }
 
-        let base_is_only_copy = used.is_some_and(|used| !self.can_rebuild_without(used));
+        let base_is_only_copy = opened_base.is_some_and(|base| !self.can_rebuild_without(base));
         self.report.rebuilt = self.report.findings.iter().any(|finding| {
             matches!(finding, Finding::BaseDamaged { .. } | Finding::RowsDamaged { .. })
         });
@@ -295,20 +299,21 @@ impl Recovery<'_> {
     /// an unbroken chain of redo files up to `index`, from an older base file or from the empty
     /// state.
     fn can_rebuild_without(&self, index: u64) -> bool {
-        let mut reached = self.found.bases.iter().copied().filter(|older| *older < index).max();
-        for redo in &self.found.redos {
-            if Some(*redo) <= reached || reached >= Some(index) {
+        let mut chain_end =
+            self.state_files.bases.iter().copied().filter(|older| *older < index).max();
+        for redo in &self.state_files.redos {
+            if Some(*redo) <= chain_end || chain_end >= Some(index) {
                 continue;
             }
             match redo::read_head(self.disk, self.dir, *redo) {
-                Ok(head) if redo::continues_from(&head, reached) => {
-                    reached = Some(head.marker.index)
+                Ok(head) if redo::continues_from(&head, chain_end) => {
+                    chain_end = Some(head.marker.index)
                 }
                 _ => return false,
             }
         }
 
-        reached >= Some(index)
+        chain_end >= Some(index)
     }
 }
 
@@ -403,7 +408,7 @@ impl LoadedBase {
 /// Describes the corruption that `error` reports. Returns `None` for other errors, such as I/O
 /// failures.
 pub(super) fn describe_damage(error: &StateError) -> Option<String> {
-    let damaged = match error {
+    let is_corruption = match error {
         StateError::Rows(RowsError::Disk(_)) => false,
         StateError::Rows(_)
         | StateError::Damaged { .. }
@@ -411,5 +416,5 @@ pub(super) fn describe_damage(error: &StateError) -> Option<String> {
         | StateError::Marker(_) => true,
         _ => false,
     };
-    damaged.then(|| jeton_core::text::error_chain(error))
+    is_corruption.then(|| jeton_core::text::error_chain(error))
 }

@@ -41,12 +41,12 @@ pub(super) fn write(
     frozen: &FrozenOverlay,
 ) -> Result<u64, StateError> {
     let path = redo_path(dir, frozen.marker.index);
-    let written = write_to(disk, &path, previous, frozen);
-    if written.is_err() {
+    let result = write_to(disk, &path, previous, frozen);
+    if result.is_err() {
         // Remove the partial file, because the disk may be full.
         remove_best_effort(disk, &tmp_path(&path));
     }
-    written
+    result
 }
 
 fn write_to(
@@ -68,7 +68,7 @@ pub(super) fn read_head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Head,
 }
 
 /// Returns the indexes of the redo files that lead from log index `from` to `to`.
-pub(super) fn chain(
+pub(super) fn find_chain(
     disk: &dyn Disk,
     dir: &Path,
     mut from: Option<u64>,
@@ -77,19 +77,19 @@ pub(super) fn chain(
     let mut redos = find(disk, dir)?.redos;
     redos.retain(|redo| from < Some(*redo) && *redo <= to);
 
-    let missing =
+    let missing_file_error =
         |index| StateError::Damaged { path: redo_path(dir, index), reason: "it is missing".into() };
     // Check for gaps: each file must start at or before the index where the previous file ends.
     for &redo in &redos {
         if let Some(previous) =
             read_head(disk, dir, redo)?.previous.filter(|index| Some(*index) > from)
         {
-            return Err(missing(previous));
+            return Err(missing_file_error(previous));
         }
         from = Some(redo);
     }
 
-    if from < Some(to) { Err(missing(to)) } else { Ok(redos) }
+    if from < Some(to) { Err(missing_file_error(to)) } else { Ok(redos) }
 }
 
 /// A redo file that can't be read.
@@ -159,8 +159,8 @@ impl<'d> RedoFiles<'d> {
             let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo);
             let reader = reader.map_err(|error| UnreadableRedo { index, error })?;
             let mut file =
-                RedoFile { index, reader, rest: Bytes::new(), start: KeyStart::default() };
-            if file.find_row(disk)? {
+                RedoFile { index, reader, unread: Bytes::new(), start: KeyStart::default() };
+            if file.load_next_row(disk)? {
                 files.push(Box::new(file));
             }
         }
@@ -183,11 +183,11 @@ impl<'d> RedoFiles<'d> {
             self.files.peek_mut().filter(|next| next.row().0 == self.skipped_key)
         {
             let bytes = row_bytes(file.row());
-            file.rest.advance(bytes);
+            file.unread.advance(bytes);
 
             // A file that is exhausted or unreadable has no row to compare, so it must leave the
             // heap.
-            let has_row = file.find_row(self.disk);
+            let has_row = file.load_next_row(self.disk);
             if !matches!(has_row, Ok(true)) {
                 PeekMut::pop(file);
             }
@@ -203,22 +203,22 @@ struct RedoFile {
     index: u64,
     reader: Reader,
     /// The unread part of the current frame.
-    rest: Bytes,
+    unread: Bytes,
     /// The leading bytes of the first key in `unread`, which speed up comparisons.
     start: KeyStart,
 }
 
 impl RedoFile {
     fn row(&self) -> StoredRow<'_> {
-        take_row(&mut &self.rest[..]).expect("the reader has checked the frame")
+        take_row(&mut &self.unread[..]).expect("the reader has checked the frame")
     }
 
     /// Loads the next frame if the current frame is exhausted. Returns `false` at the end of the
     /// file.
-    fn find_row(&mut self, disk: &dyn Disk) -> Result<bool, UnreadableRedo> {
-        while self.rest.is_empty() {
+    fn load_next_row(&mut self, disk: &dyn Disk) -> Result<bool, UnreadableRedo> {
+        while self.unread.is_empty() {
             match self.reader.next_payload(disk) {
-                Ok(Some(payload)) => self.rest = payload,
+                Ok(Some(payload)) => self.unread = payload,
                 Ok(None) => return Ok(false),
                 Err(error) => return Err(UnreadableRedo { index: self.index, error }),
             }

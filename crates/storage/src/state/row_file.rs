@@ -213,14 +213,17 @@ impl<'d> Writer<'d> {
     }
 
     /// Returns the size of the rows in the open frame, in bytes.
-    pub(super) fn open_bytes(&self) -> usize {
+    pub(super) fn open_frame_bytes(&self) -> usize {
         self.frame.len()
     }
 
     /// Appends an encoded frame of `rows` rows that was copied from another file, and returns its
     /// offset. The frame's keys must sort after all keys written so far.
     pub(super) fn push_frame(&mut self, frame: &[u8], rows: u64) -> Result<u64, StateError> {
-        debug_assert!(self.frame.is_empty(), "the open frame must be closed before a frame is copied");
+        debug_assert!(
+            self.frame.is_empty(),
+            "the open frame must be closed before a frame is copied"
+        );
         let offset = self.offset;
         self.rows += rows;
         self.append(frame)?;
@@ -235,11 +238,11 @@ impl<'d> Writer<'d> {
     /// Writes the end frame, fsyncs the file, and renames it to its final name. Returns the file's
     /// length. On failure, removes the temporary file to free its disk space.
     pub(super) fn finish(mut self) -> Result<u64, StateError> {
-        self.end().inspect_err(|_| remove_best_effort(self.disk, &self.tmp))?;
+        self.write_end_and_publish().inspect_err(|_| remove_best_effort(self.disk, &self.tmp))?;
         Ok(self.offset)
     }
 
-    fn end(&mut self) -> Result<(), StateError> {
+    fn write_end_and_publish(&mut self) -> Result<(), StateError> {
         self.close_frame()?;
 
         let mut end = self.rows.to_be_bytes().to_vec();
@@ -334,7 +337,7 @@ pub(super) struct Reader {
     rows: u64,
     last_key: Option<Bytes>,
     kind: Kind,
-    ended: bool,
+    is_at_end: bool,
 }
 
 impl Reader {
@@ -366,13 +369,14 @@ impl Reader {
             rows: 0,
             last_key: None,
             kind,
-            ended: false,
+            is_at_end: false,
         };
 
-        reader.check_start()?;
-        let (frame, payload) = reader.next_frame()?;
-        let head = Head::decode(&payload).filter(|_| frame == HEAD_FRAME);
-        reader.head = head.ok_or_else(|| reader.damaged("its header is missing or invalid"))?;
+        reader.check_magic_and_version()?;
+        let (frame_kind, payload) = reader.next_frame()?;
+        let head = Head::decode(&payload).filter(|_| frame_kind == HEAD_FRAME);
+        reader.head =
+            head.ok_or_else(|| reader.corruption_error("its header is missing or invalid"))?;
         Ok(reader)
     }
 
@@ -426,27 +430,30 @@ impl Reader {
         &mut self,
         visitor: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
     ) -> Result<Option<Bytes>, StateError> {
-        if self.ended {
+        if self.is_at_end {
             return Ok(None);
         }
 
-        let before = self.hash.digest128();
-        let (frame, payload) = self.next_frame()?;
-        match frame {
+        let hash_before_frame = self.hash.digest128();
+        let (frame_kind, payload) = self.next_frame()?;
+        match frame_kind {
             ROWS_FRAME => self.decode_rows(&payload, visitor).map(|()| Some(payload)),
             END_FRAME => {
-                let expected = [self.rows.to_be_bytes().as_slice(), &before.to_be_bytes()].concat();
+                let expected =
+                    [self.rows.to_be_bytes().as_slice(), &hash_before_frame.to_be_bytes()].concat();
                 if payload != expected {
-                    return Err(self.damaged("its row count or file checksum does not match"));
+                    return Err(
+                        self.corruption_error("its row count or file checksum does not match")
+                    );
                 }
                 if self.offset != self.len {
-                    return Err(self.damaged("it has extra bytes after its end frame"));
+                    return Err(self.corruption_error("it has extra bytes after its end frame"));
                 }
 
-                self.ended = true;
+                self.is_at_end = true;
                 Ok(None)
             }
-            _ => Err(self.damaged("a frame is of an unknown kind")),
+            _ => Err(self.corruption_error("a frame is of an unknown kind")),
         }
     }
 
@@ -454,10 +461,10 @@ impl Reader {
     /// files and backups, which contain no tombstones.
     pub(super) fn next_page(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, StateError> {
         let mut rows = Vec::new();
-        let read = self.visit_rows(|frame, key, value| {
+        let payload = self.visit_rows(|frame, key, value| {
             rows.extend(value.map(|value| (frame.slice_ref(key), frame.slice_ref(value))));
         })?;
-        Ok(read.map(|_| rows))
+        Ok(payload.map(|_| rows))
     }
 
     fn decode_rows(
@@ -465,38 +472,40 @@ impl Reader {
         payload: &Bytes,
         mut visitor: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
     ) -> Result<(), StateError> {
-        let mut last = self.last_key.as_deref();
+        let mut previous_key = self.last_key.as_deref();
         let mut rest = &payload[..];
 
         while !rest.is_empty() {
             let Some((key, value)) = take_row(&mut rest) else {
-                return Err(self.damaged("a row does not fit its frame"));
+                return Err(self.corruption_error("a row does not fit its frame"));
             };
             if key.len() > KEY_BYTES_MAX {
-                return Err(self.damaged("a key exceeds the maximum length"));
+                return Err(self.corruption_error("a key exceeds the maximum length"));
             }
-            if last >= Some(key) {
-                return Err(self.damaged("its rows are out of order"));
+            if previous_key >= Some(key) {
+                return Err(self.corruption_error("its rows are out of order"));
             }
             if self.kind != Kind::Redo && value.is_none() {
-                return Err(self.damaged("it contains a tombstone, but is not a redo file"));
+                return Err(
+                    self.corruption_error("it contains a tombstone, but is not a redo file")
+                );
             }
 
-            last = Some(key);
+            previous_key = Some(key);
             self.rows += 1;
             visitor(payload, key, value);
         }
 
-        self.last_key = last.map(Bytes::copy_from_slice);
+        self.last_key = previous_key.map(Bytes::copy_from_slice);
         Ok(())
     }
 
-    fn check_start(&mut self) -> Result<(), StateError> {
-        let start = self.take(START_BYTES)?;
+    fn check_magic_and_version(&mut self) -> Result<(), StateError> {
+        let start = self.read_bytes(START_BYTES)?;
         let (body, crc) = start.split_at(START_BYTES - 4);
         let (magic, version) = body.split_at(8);
         if crc32fast::hash(body).to_be_bytes() != crc || magic != self.kind.magic() {
-            return Err(self.damaged("its magic number or header checksum is invalid"));
+            return Err(self.corruption_error("its magic number or header checksum is invalid"));
         }
 
         let version = u16::from_be_bytes([version[0], version[1]]);
@@ -508,19 +517,20 @@ impl Reader {
 
     fn next_frame(&mut self) -> Result<(u8, Bytes), StateError> {
         let offset = self.offset;
-        let head = self.take(FRAME_HEAD_BYTES)?;
-        let head = FrameHead::decode(&head).map_err(|reason| self.damaged(reason))?;
-        let stored = self.take(head.stored)?;
-        let payload = head.payload(stored).map_err(|reason| self.damaged(reason))?;
+        let head = self.read_bytes(FRAME_HEAD_BYTES)?;
+        let head = FrameHead::decode(&head).map_err(|reason| self.corruption_error(reason))?;
+        let stored = self.read_bytes(head.stored)?;
+        let payload =
+            head.decode_payload(stored).map_err(|reason| self.corruption_error(reason))?;
 
         self.location =
             FrameLocation { offset, stored: FRAME_HEAD_BYTES + head.stored, raw: payload.len() };
         Ok((head.kind, payload))
     }
 
-    fn take(&mut self, bytes: usize) -> Result<Bytes, StateError> {
+    fn read_bytes(&mut self, bytes: usize) -> Result<Bytes, StateError> {
         if self.len - self.offset < bytes as u64 {
-            return Err(self.damaged("it ends too early"));
+            return Err(self.corruption_error("it ends too early"));
         }
 
         let mut buffer = vec![0; bytes];
@@ -533,7 +543,7 @@ impl Reader {
         Ok(buffer.into())
     }
 
-    fn damaged(&self, reason: &str) -> StateError {
+    fn corruption_error(&self, reason: &str) -> StateError {
         StateError::Damaged {
             path: self.path.clone(),
             reason: format!("{reason} (before byte {} of {})", self.offset, self.len),
@@ -553,7 +563,8 @@ struct FrameHead {
 
 impl FrameHead {
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
-        let (checksummed, mut crc) = bytes.split_first_chunk().ok_or("a frame's header is truncated")?;
+        let (checksummed, mut crc) =
+            bytes.split_first_chunk().ok_or("a frame's header is truncated")?;
         let mut head = checksummed.as_slice();
         let kind = head.get_u8();
         let stored = head.get_u32() as usize;
@@ -566,7 +577,7 @@ impl FrameHead {
     }
 
     /// Verifies the checksum of `stored`, the bytes that follow this header, and decompresses them.
-    fn payload(&self, stored: Bytes) -> Result<Bytes, &'static str> {
+    fn decode_payload(&self, stored: Bytes) -> Result<Bytes, &'static str> {
         if frame_crc(&self.checksummed, &stored) != self.crc {
             return Err("a frame's checksum does not match");
         }
@@ -612,7 +623,8 @@ pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
 /// Checks a frame and returns its rows, uncompressed.
 pub(super) fn rows_in_frame(frame: &Bytes) -> Result<Bytes, RowsError> {
     let head = FrameHead::decode(frame).map_err(RowsError::Damaged)?;
-    let payload = head.payload(frame.slice(FRAME_HEAD_BYTES..)).map_err(RowsError::Damaged)?;
+    let payload =
+        head.decode_payload(frame.slice(FRAME_HEAD_BYTES..)).map_err(RowsError::Damaged)?;
     if head.kind == ROWS_FRAME {
         Ok(payload)
     } else {

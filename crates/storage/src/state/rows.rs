@@ -58,7 +58,7 @@ struct Inner {
     /// The number of the last write that the base contains.
     last_base_write: WriteNumber,
     /// The loaded frames, in eviction order. A recently used frame gets a second chance.
-    loaded: VecDeque<Slot>,
+    loaded_frames: VecDeque<Slot>,
     loaded_bytes: usize,
     /// The part of `loaded_bytes` that belongs to frames of cold rows.
     cold_bytes: usize,
@@ -82,7 +82,7 @@ impl Inner {
         frame.set_presence(Presence::Loaded);
         self.loaded_bytes += frame.summary.location.raw;
         self.cold_bytes += cold_bytes(&self.base, frame_index);
-        self.loaded.push_back(frame_index);
+        self.loaded_frames.push_back(frame_index);
     }
 
     fn has_capacity(&self) -> bool {
@@ -96,10 +96,11 @@ impl Inner {
         // Recently used frames lose their flag, and move to the back of the queue.
         let is_used =
             |frame_index: &&Slot| self.table.take_used_flag(self.base.span(**frame_index));
-        let skipped = self.loaded.iter().take(EVICTION_SKIPS_MAX).take_while(is_used).count();
-        self.loaded.rotate_left(skipped);
+        let skipped =
+            self.loaded_frames.iter().take(EVICTION_SKIPS_MAX).take_while(is_used).count();
+        self.loaded_frames.rotate_left(skipped);
 
-        let frame_index = self.loaded.pop_front()?;
+        let frame_index = self.loaded_frames.pop_front()?;
         let frame = &self.base.frames()[frame_index];
         frame.set_presence(Presence::Unloaded);
         self.loaded_bytes -= frame.summary.location.raw;
@@ -164,20 +165,22 @@ impl Rows {
 
         // The table lacks the key, so the row can only be in a frame that is not loaded. The
         // frame's key filter rules out most absent keys without a disk read.
-        let may_have = |frame_index: &Slot| {
+        let may_contain_key = |frame_index: &Slot| {
             inner.base.frames()[*frame_index].summary.keys.may_contain(hash(key))
         };
-        let Some(frame_index) = inner.missing_frame(key).filter(may_have) else { return Ok(None) };
+        let Some(frame_index) = inner.missing_frame(key).filter(may_contain_key) else {
+            return Ok(None);
+        };
 
         let can_cache_cold = inner.cold_bytes < COLD_BYTES_MAX;
-        let (base, payload) = fetch(inner, frame_index, mode)?;
+        let (base, payload) = unlock_and_read_frame(inner, frame_index, mode)?;
         let rows = base_rows(&payload)?;
-        let found = rows.binary_search_by_key(&key, |(key, _)| key).ok();
+        let row_index = rows.binary_search_by_key(&key, |(key, _)| key).ok();
 
-        if found.is_some() && can_cache_cold || should_cache(&base, frame_index) {
+        if row_index.is_some() && can_cache_cold || should_cache(&base, frame_index) {
             drop(self.load(&base, frame_index, &rows));
         }
-        Ok(found.map(|index| Bytes::copy_from_slice(rows[index].1)))
+        Ok(row_index.map(|index| Bytes::copy_from_slice(rows[index].1)))
     }
 
     /// Passes the rows with `from <= key < to` to `visitor`, in key order. The visitor may also
@@ -193,12 +196,12 @@ impl Rows {
         while *from < *to {
             let mut inner = self.0.read();
             if let Some(frame_index) = inner.missing_frame(&from) {
-                let (base, payload) = fetch(inner, frame_index, mode)?;
-                let Some(loaded) = self.load(&base, frame_index, &base_rows(&payload)?) else {
+                let (base, payload) = unlock_and_read_frame(inner, frame_index, mode)?;
+                let Some(write_guard) = self.load(&base, frame_index, &base_rows(&payload)?) else {
                     // The base file was replaced during the read. Retry with the new one.
                     continue;
                 };
-                inner = RwLockWriteGuard::downgrade(loaded);
+                inner = RwLockWriteGuard::downgrade(write_guard);
             }
 
             let frames = inner.base.frames();
@@ -265,11 +268,11 @@ impl Rows {
         while let Some(from) = next
             && let Some(mut inner) = self.lock_if_current(base)
         {
-            let dropped = TrimFilter {
+            let filter = TrimFilter {
                 up_to: inner.last_base_write,
                 rows: !base.frames()[frame_index].is_loaded(),
             };
-            next = inner.table.trim((&from, end), dropped);
+            next = inner.table.trim((&from, end), filter);
             RwLockWriteGuard::unlock_fair(inner);
         }
     }
@@ -285,11 +288,11 @@ impl Rows {
     ) -> Result<(), RowsError> {
         let base = Arc::new(base);
         let mut inner = self.0.write();
-        let older = std::mem::replace(&mut inner.base, Arc::clone(&base));
+        let old_base = std::mem::replace(&mut inner.base, Arc::clone(&base));
         inner.last_base_write = last_base_write;
         inner.loaded_bytes = 0;
         inner.cold_bytes = 0;
-        inner.loaded.clear();
+        inner.loaded_frames.clear();
         drop(inner);
 
         // If a new frame's whole key range was loaded under the old base, its rows are already in
@@ -297,7 +300,7 @@ impl Rows {
         for frame_index in base
             .frames()
             .iter_from(b"")
-            .filter(|frame_index| older.is_loaded(base.span(*frame_index)))
+            .filter(|frame_index| old_base.is_loaded(base.span(*frame_index)))
         {
             let mut inner = self.0.write();
             // Only `New` frames qualify. If another thread has loaded and evicted the frame since
@@ -310,7 +313,7 @@ impl Rows {
             }
             RwLockWriteGuard::unlock_fair(inner);
         }
-        drop(older);
+        drop(old_base);
 
         // Finish loading the frames that are mostly cached, and drop the rows that the table no
         // longer needs.
@@ -330,7 +333,7 @@ impl Rows {
         if inner.has_capacity()
             && inner.table.range(inner.base.span(frame_index)).nth(half).is_some()
         {
-            let (base, payload) = fetch(inner, frame_index, ReadMode::Disk)?;
+            let (base, payload) = unlock_and_read_frame(inner, frame_index, ReadMode::Disk)?;
             drop(self.load(&base, frame_index, &base_rows(&payload)?));
         }
         Ok(())
@@ -338,7 +341,7 @@ impl Rows {
 }
 
 /// Releases the lock, and reads the rows of a frame from the file.
-fn fetch(
+fn unlock_and_read_frame(
     inner: RwLockReadGuard<'_, Inner>,
     frame_index: Slot,
     mode: ReadMode,

@@ -163,13 +163,13 @@ impl State {
         let mut engine = self.inner.sled.lock();
         engine.age_steps += 1;
         let is_old = engine.age_steps >= AGE_STEPS_MAX;
-        let outcome = match &engine.database {
+        let result = match &engine.database {
             Some((database, _)) if !is_old => {
                 database.check().and_then(|()| self.check_sled_space(0))
             }
             _ => self.create_database(&mut engine),
         };
-        self.discard_on_error(&mut engine, outcome);
+        self.discard_on_error(&mut engine, result);
 
         for _ in 0..FILL_STEP_BATCHES {
             self.fill_batch(&mut engine)?;
@@ -216,12 +216,12 @@ impl State {
             page.into_iter().for_each(|(key, value)| batch.push(key, Some(value)));
         }
 
-        let outcome = database.write(batch);
-        if is_last && outcome.is_ok() {
+        let result = database.write(batch);
+        if is_last && result.is_ok() {
             let database = Arc::clone(database);
             self.serve_from(engine, database);
         }
-        self.discard_on_error(engine, outcome);
+        self.discard_on_error(engine, result);
         Ok(())
     }
 
@@ -238,8 +238,8 @@ impl State {
     /// checkpoint.
     pub(super) fn checkpoint_sled(&self, frozen: &FrozenOverlay) {
         let mut engine = self.inner.sled.lock();
-        let outcome = engine.write_checkpoint(frozen);
-        self.discard_on_error(&mut engine, outcome);
+        let result = engine.write_checkpoint(frozen);
+        self.discard_on_error(&mut engine, result);
     }
 
     /// Removes the database durably. This also erases the old versions of rows that sled's files
@@ -249,8 +249,8 @@ impl State {
         if self.uses_sled() { self.remove_database(&mut engine) } else { Ok(()) }
     }
 
-    fn discard_on_error(&self, engine: &mut SledEngine, outcome: io::Result<()>) {
-        let Err(error) = outcome else { return };
+    fn discard_on_error(&self, engine: &mut SledEngine, result: io::Result<()>) {
+        let Err(error) = result else { return };
         tracing::warn!(%error, "sled is unusable: reads use the base file until it is rebuilt");
 
         engine.backoff_steps = 1 << engine.failures.min(BACKOFF_DOUBLINGS_MAX);
@@ -270,7 +270,7 @@ impl State {
         let dir = self.sled_dir();
         match RealDisk.remove_dir_all(&dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            outcome => outcome,
+            result => result,
         }
         .and_then(|()| RealDisk.sync_dir(&self.inner.location.dir))
         .map_err(disk_error("remove", &dir))

@@ -19,10 +19,10 @@ use super::import::LegacyRows;
 /// The maximum size of a chunk. Larger values were split into several chunks.
 const CHUNK_BYTES_MAX: usize = 8 * 1024;
 /// The tag byte of a row whose value is stored directly after the tag.
-const INLINE: u8 = 0;
+const INLINE_TAG: u8 = 0;
 /// The tag byte of a row whose value is stored in the `chunks` tree. The tag is followed by the
 /// value's length, a big-endian `u32`.
-const CHUNKED: u8 = 1;
+const CHUNKED_TAG: u8 = 1;
 /// The size of sled's cache. It can be small, because each row is read once, in key order.
 const CACHE_BYTES: u64 = 64 << 20;
 const MARKER_KEY: &[u8] = b"marker";
@@ -97,16 +97,16 @@ impl Drop for SledRows {
 /// Returns a row's value, either from `item` itself or by concatenating its chunks.
 fn assemble_value(chunks: &sled::Tree, key: &[u8], item: &[u8]) -> Result<Bytes, RowsError> {
     match item.split_first() {
-        Some((&INLINE, value)) => Ok(Bytes::copy_from_slice(value)),
-        Some((&CHUNKED, bytes)) => {
-            let bytes = chunked_len(bytes)?;
-            let mut value = Vec::with_capacity(bytes);
-            for number in 0..chunk_count(bytes) {
+        Some((&INLINE_TAG, value)) => Ok(Bytes::copy_from_slice(value)),
+        Some((&CHUNKED_TAG, encoded_len)) => {
+            let value_len = chunked_len(encoded_len)?;
+            let mut value = Vec::with_capacity(value_len);
+            for number in 0..chunk_count(value_len) {
                 let part = chunks.get(chunk_key(key, number))?;
                 value.extend_from_slice(&part.ok_or(RowsError::Damaged("a chunk is missing"))?);
             }
 
-            if value.len() != bytes {
+            if value.len() != value_len {
                 return Err(RowsError::Damaged("its chunks don't add up to its stored length"));
             }
             Ok(value.into())

@@ -18,7 +18,7 @@ const REBALANCED_PARTS: usize = 3;
 const TARGET_FILL_BYTES: usize = PIECE_BYTES_MAX / 12 * 11;
 /// The limits of one call of [`SortedTable::trim`]: it scans at most `.0` parts, and repacks at
 /// most `.1` parts.
-const TRIM_PARTS: (usize, usize) = if cfg!(test) { (3, 2) } else { (256, 8) };
+const TRIM_STEP_LIMITS: (usize, usize) = if cfg!(test) { (3, 2) } else { (256, 8) };
 
 /// A key range: the inclusive start, and the exclusive end if it is bounded.
 pub(super) type Span<'k> = (&'k [u8], Option<&'k [u8]>);
@@ -34,7 +34,7 @@ pub(super) struct SortedTable {
 struct Part {
     rows: PackedRows,
     /// A lower bound on the write numbers of the rows.
-    oldest: WriteNumber,
+    oldest_write: WriteNumber,
     may_have_removals: bool,
     /// Whether one of the part's rows was read recently. Repacking clears the flag, because it
     /// would otherwise spread to neighbouring parts whose rows were never read.
@@ -53,7 +53,7 @@ impl Part {
     fn from_rows(rows: &[Row<'_>]) -> Self {
         Self {
             rows: PackedRows::from_rows(rows),
-            oldest: rows.iter().map(|row| row.number).min().unwrap_or(0),
+            oldest_write: rows.iter().map(|row| row.number).min().unwrap_or(0),
             may_have_removals: rows.iter().any(|row| row.value.is_none()),
             used: false.into(),
         }
@@ -125,7 +125,7 @@ impl SortedTable {
     /// Returns whether the parts that overlap `span` were read recently, and clears their flags.
     pub(super) fn take_used_flag(&self, span: Span<'_>) -> bool {
         let is_used = |index: &Slot| self.parts[*index].used.swap(false, Ordering::Relaxed);
-        self.overlapping_parts(span).take(TRIM_PARTS.0).filter(is_used).count() > 0
+        self.overlapping_parts(span).take(TRIM_STEP_LIMITS.0).filter(is_used).count() > 0
     }
 
     /// Writes a row, or a tombstone if `value` is `None`, and returns the metadata of the replaced
@@ -140,10 +140,10 @@ impl SortedTable {
         let row = Row::new(key, value, number);
         let part = &mut self.parts[part_index];
 
-        let before = part.bytes();
+        let old_bytes = part.bytes();
         if let Ok(replaced) = part.rows.put(key, &row) {
             part.may_have_removals |= value.is_none();
-            self.bytes = self.bytes - before + part.bytes();
+            self.bytes = self.bytes - old_bytes + part.bytes();
             return replaced;
         }
 
@@ -180,16 +180,16 @@ impl SortedTable {
     pub(super) fn trim(&mut self, span: Span<'_>, filter: TrimFilter) -> Option<Vec<u8>> {
         // Find the first run of adjacent parts that may contain rows to drop.
         let mut run = Vec::new();
-        let mut next = None;
+        let mut resume_key = None;
         for (ordinal, part_index) in self.overlapping_parts(span).enumerate() {
             let part = &self.parts[part_index];
             let is_affected =
-                part.oldest <= filter.up_to && (filter.rows || part.may_have_removals);
-            if ordinal == TRIM_PARTS.0
-                || run.len() == TRIM_PARTS.1
+                part.oldest_write <= filter.up_to && (filter.rows || part.may_have_removals);
+            if ordinal == TRIM_STEP_LIMITS.0
+                || run.len() == TRIM_STEP_LIMITS.1
                 || !is_affected && !run.is_empty()
             {
-                next = Some(self.parts.lower_bound(part_index).to_vec());
+                resume_key = Some(self.parts.lower_bound(part_index).to_vec());
                 break;
             }
             run.extend(is_affected.then_some(part_index));
@@ -206,7 +206,7 @@ impl SortedTable {
             self.replace(&run, new_parts);
         }
 
-        next
+        resume_key
     }
 
     fn collect_rows(&self, run: &[Slot]) -> Vec<Row<'_>> {
@@ -229,11 +229,11 @@ impl SortedTable {
             self.bytes -= self.parts.remove(*part_index).bytes();
         }
 
-        for (ordinal, (edge, part)) in new_parts.into_iter().enumerate() {
+        for (ordinal, (start_key, part)) in new_parts.into_iter().enumerate() {
             self.bytes += part.bytes();
             match ordinal {
                 0 => self.bytes -= std::mem::replace(&mut self.parts[run[0]], part).bytes(),
-                _ => self.parts.insert(edge[..].into(), part),
+                _ => self.parts.insert(start_key[..].into(), part),
             }
         }
     }
@@ -246,20 +246,20 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
     for other in others {
         let key = other.key_in(&mut key);
         // Skip the binary search if the row sorts before all remaining existing rows.
-        let found = if existing.first().is_some_and(|row| row.cmp_key(key).is_le()) {
+        let search_result = if existing.first().is_some_and(|row| row.cmp_key(key).is_le()) {
             existing.binary_search_by(|row| row.cmp_key(key))
         } else {
             Err(0)
         };
 
-        let index = found.unwrap_or_else(|index| index);
+        let index = search_result.unwrap_or_else(|index| index);
         merged.extend_from_slice(&existing[..index]);
-        merged.push(if found.is_ok() && existing[index].number > other.number {
+        merged.push(if search_result.is_ok() && existing[index].number > other.number {
             existing[index]
         } else {
             *other
         });
-        existing = &existing[index + usize::from(found.is_ok())..];
+        existing = &existing[index + usize::from(search_result.is_ok())..];
     }
 
     merged.extend_from_slice(existing);
@@ -270,23 +270,23 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
 /// dedicated part.
 fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Vec::new() };
-    let prefix = common_prefix(&first.key(), &last.key());
-    let mut remaining: usize = rows.iter().map(|row| row.encoded_len() - prefix).sum();
+    let prefix_len = common_prefix(&first.key(), &last.key());
+    let mut remaining: usize = rows.iter().map(|row| row.encoded_len() - prefix_len).sum();
     // Spread the remaining bytes evenly over as few parts as possible.
     let target_size = |remaining: usize| remaining / remaining.div_ceil(TARGET_FILL_BYTES).max(1);
 
     let mut parts = Vec::new();
-    let mut edge = Vec::new();
+    let mut start_key = Vec::new();
     let mut from = 0;
     let mut bytes = 0;
     let mut target = target_size(remaining);
 
     for (index, row) in rows.iter().enumerate() {
-        bytes += row.encoded_len() - prefix;
+        bytes += row.encoded_len() - prefix_len;
         let next = rows.get(index + 1);
         if bytes >= target || next.is_none_or(|next| bytes + next.encoded_len() > PIECE_BYTES_MAX) {
-            parts.push((edge, Part::from_rows(&rows[from..=index])));
-            edge = next.map(|next| separator_key(row, next)).unwrap_or_default();
+            parts.push((start_key, Part::from_rows(&rows[from..=index])));
+            start_key = next.map(|next| separator_key(row, next)).unwrap_or_default();
             from = index + 1;
             remaining -= bytes;
             bytes = 0;
@@ -301,17 +301,17 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
 /// either row is very large, the boundary lies right next to it. Later inserts between the rows
 /// then go to the other part, and don't have to copy the large row.
 fn separator_key(before: &Row<'_>, after: &Row<'_>) -> Vec<u8> {
-    let below = before.key();
-    let mut edge = after.key();
+    let previous_key = before.key();
+    let mut separator = after.key();
 
     if before.encoded_len() > PIECE_BYTES_MAX {
-        return [&below[..], &[0]].concat();
+        return [&previous_key[..], &[0]].concat();
     }
 
     if after.encoded_len() <= PIECE_BYTES_MAX {
-        edge.truncate(common_prefix(&below, &edge) + 1);
+        separator.truncate(common_prefix(&previous_key, &separator) + 1);
     }
-    edge
+    separator
 }
 
 #[cfg(test)]
@@ -339,7 +339,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn the_table_has_the_latest_writes_that_were_not_dropped(
+        fn table_matches_a_model_after_random_puts_merges_and_trims(
             steps in proptest::collection::vec(
                 (writes(), writes(), key(), proptest::option::of(key()), 0_u64..6, any::<bool>()),
                 1..6,

@@ -105,8 +105,8 @@ mod tests {
         assert!(take(&mut touched).iter().next().is_none(), "take must empty the buffer");
 
         // Overflow the buffer. All keys are dropped, and collecting resumes after the next take.
-        let long = vec![b'a'; 60_000];
-        (0..=BUFFER_BYTES_MAX / long.len()).for_each(|_| add(&mut touched, &[&long]));
+        let long_key = vec![b'a'; 60_000];
+        (0..=BUFFER_BYTES_MAX / long_key.len()).for_each(|_| add(&mut touched, &[&long_key]));
         add(&mut touched, &[b"a2"]);
         let keys = take(&mut touched);
         assert!(!keys.complete && keys.bytes() == 0);

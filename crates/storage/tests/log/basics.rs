@@ -52,13 +52,13 @@ fn first_entry_of_a_new_log_may_have_any_index() {
 }
 
 #[test]
-fn gaps_and_overlaps_are_refused_without_harm() {
+fn non_consecutive_append_is_refused_and_the_log_stays_usable() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 3)).unwrap();
 
     for bad_index in [2, 4] {
-        let refused = append(&log, bad_index, &entries(bad_index, 1));
-        assert!(matches!(refused, Err(LogError::Gap { expected: 3, got }) if got == bad_index));
+        let result = append(&log, bad_index, &entries(bad_index, 1));
+        assert!(matches!(result, Err(LogError::Gap { expected: 3, got }) if got == bad_index));
     }
 
     append(&log, 3, &entries(3, 1)).unwrap();
@@ -66,10 +66,10 @@ fn gaps_and_overlaps_are_refused_without_harm() {
 }
 
 #[test]
-fn entry_that_fits_no_segment_is_refused_without_harm() {
+fn oversized_entry_is_refused_and_the_log_stays_usable() {
     let (log, _) = open(&MemDisk::new());
-    let refused = append(&log, 0, &[Bytes::from(vec![1; 4096])]);
-    assert!(matches!(refused, Err(LogError::TooLarge { bytes: 4096, bytes_max: 2944 })));
+    let result = append(&log, 0, &[Bytes::from(vec![1; 4096])]);
+    assert!(matches!(result, Err(LogError::TooLarge { bytes: 4096, bytes_max: 2944 })));
 
     for index in 0..4 {
         append(&log, index, &[Bytes::from(vec![1; 2944])]).unwrap();
@@ -78,7 +78,7 @@ fn entry_that_fits_no_segment_is_refused_without_harm() {
 }
 
 #[test]
-fn ranges_are_clipped_and_inverted_ones_are_empty() {
+fn reads_are_clamped_to_the_log_and_inverted_ranges_are_empty() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 60)).unwrap();
     wait(|done| log.purge(9, Bytes::new(), done)).unwrap();
@@ -133,17 +133,17 @@ fn entries_replaced_after_truncation_survive_a_restart() {
     assert_eq!(log.state().last, Some(19));
     assert!(log.read(20, 80, 1000).unwrap().is_empty());
 
-    let new: Vec<_> = (20..70).map(|index| entry(index, 1, 90)).collect();
-    append(&log, 20, &new).unwrap();
+    let replacements: Vec<_> = (20..70).map(|index| entry(index, 1, 90)).collect();
+    append(&log, 20, &replacements).unwrap();
     wait(|done| log.truncate_from(69, done)).unwrap();
 
-    let expected: Vec<_> = entries(0, 20).into_iter().chain(new).take(69).collect();
-    let found =
+    let expected: Vec<_> = entries(0, 20).into_iter().chain(replacements).take(69).collect();
+    let read_entries =
         |log: &RaftLog| read_all(log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>();
-    assert_eq!(found(&log), expected);
+    assert_eq!(read_entries(&log), expected);
 
     drop(log);
-    assert_eq!(found(&open(&disk).0), expected);
+    assert_eq!(read_entries(&open(&disk).0), expected);
 }
 
 #[test]
@@ -152,11 +152,11 @@ fn purge_removes_whole_segments_and_preserves_the_vote() {
     let (log, _) = open(&disk);
     wait(|done| log.save_vote(Bytes::from("term 1"), done)).unwrap();
     append(&log, 0, &entries(0, 200)).unwrap();
-    let before = segments(&disk).len();
-    assert!(before > 5);
+    let segments_before = segments(&disk).len();
+    assert!(segments_before > 5);
 
     wait(|done| log.purge(150, Bytes::from("id 150"), done)).unwrap();
-    assert!(segments(&disk).len() < before - 3);
+    assert!(segments(&disk).len() < segments_before - 3);
     assert_eq!(log.stats().segments, segments(&disk).len());
 
     drop(log);
@@ -189,7 +189,7 @@ fn purge_beyond_the_end_advances_the_next_index() {
 }
 
 #[test]
-fn bytes_since_shrinks_towards_the_end() {
+fn bytes_since_decreases_as_the_index_increases() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 100)).unwrap();
     let bytes: Vec<_> = (0..=100).map(|index| log.bytes_since(index)).collect();
@@ -198,7 +198,7 @@ fn bytes_since_shrinks_towards_the_end() {
 }
 
 #[test]
-fn memory_for_entries_is_bounded() {
+fn entry_cache_stays_within_its_limit() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 500)).unwrap();
     assert!(log.stats().cache_bytes <= small_options().cache_bytes);
@@ -210,12 +210,12 @@ fn group_commit_calls_callbacks_in_order() {
     let disk = MemDisk::new();
     let (log, _) = open_with(&disk, threaded_options()).unwrap();
 
-    let called = Arc::new(AtomicU64::new(0));
+    let callback_count = Arc::new(AtomicU64::new(0));
     for index in 0..2000 {
-        let called = Arc::clone(&called);
+        let callback_count = Arc::clone(&callback_count);
         let done = move |outcome: Result<(), LogError>| {
             outcome.unwrap();
-            assert_eq!(called.fetch_add(1, Ordering::SeqCst), index);
+            assert_eq!(callback_count.fetch_add(1, Ordering::SeqCst), index);
         };
         log.append(index, vec![entry(index, 0, 20)], Box::new(done));
         assert_eq!(log.read(index, index + 1, 0).unwrap(), [(index, entry(index, 0, 20))]);
@@ -223,7 +223,7 @@ fn group_commit_calls_callbacks_in_order() {
 
     log.wait_synced(1999).unwrap();
     log.shutdown();
-    assert_eq!(called.load(Ordering::SeqCst), 2000);
+    assert_eq!(callback_count.load(Ordering::SeqCst), 2000);
     assert_eq!(log.stats().entries, 2000);
     assert!(log.stats().syncs <= 2000 + log.stats().segments as u64);
 
@@ -247,7 +247,7 @@ fn one_batch_takes_one_fsync() {
 }
 
 #[test]
-fn last_clone_may_be_dropped_by_a_callback() {
+fn callback_can_drop_the_last_handle_of_the_log() {
     let disk = MemDisk::new();
     let (log, _) = open_with(&disk, threaded_options()).unwrap();
 
@@ -255,22 +255,22 @@ fn last_clone_may_be_dropped_by_a_callback() {
     // handle is dropped on the flusher thread.
     let (sender, receiver) = std::sync::mpsc::channel();
     let clone = log.clone();
-    let gate = Arc::new(std::sync::Barrier::new(2));
-    let inside = Arc::clone(&gate);
+    let barrier = Arc::new(std::sync::Barrier::new(2));
+    let callback_barrier = Arc::clone(&barrier);
     let done = Box::new(move |outcome: Result<(), LogError>| {
-        inside.wait();
+        callback_barrier.wait();
         drop(clone);
         sender.send(outcome).unwrap();
     });
 
     log.append(0, entries(0, 1), done);
     drop(log);
-    gate.wait();
+    barrier.wait();
     receiver.recv().unwrap().unwrap();
 }
 
 #[test]
-fn works_on_the_real_disk() {
+fn log_survives_a_restart_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let options = LogOptions { segment_bytes: 16 << 10, ..threaded_options() };

@@ -9,7 +9,7 @@ use super::{open, open_with, scale_iterations, small_options};
 
 /// Runs `steps` on a disk that stops after `calls` calls. Then simulates a crash, and checks the
 /// recovered log against `history`. Returns whether the disk stopped before the run was over.
-fn run(
+fn run_and_crash(
     disk: &MemDisk,
     history: &mut History,
     steps: &[Step],
@@ -70,14 +70,14 @@ pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
         loop {
             let disk = MemDisk::new();
             let mut history = History::default();
-            let stopped = run(&disk, &mut history, &all_operations(), calls, loss)
+            let stopped = run_and_crash(&disk, &mut history, &all_operations(), calls, loss)
                 .unwrap_or_else(|error| panic!("{loss:?} at call {calls}: {error}"));
 
             // The recovered log must be fully usable: first for a batch that needs a new segment,
             // then for all operations.
             let more = [Step::Append(4, 700)];
-            run(&disk, &mut history, &more, 1000, Loss::Unsynced).unwrap();
-            run(&disk, &mut history, &all_operations(), 1000, Loss::Unsynced).unwrap();
+            run_and_crash(&disk, &mut history, &more, 1000, Loss::Unsynced).unwrap();
+            run_and_crash(&disk, &mut history, &all_operations(), 1000, Loss::Unsynced).unwrap();
 
             if !stopped {
                 break;
@@ -91,7 +91,7 @@ pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
 #[test]
 pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
     let options = LogOptions { segment_bytes: 16 << 10, ..small_options() };
-    let mut torn = 0;
+    let mut torn_tails = 0;
     for seed in 0..scale_iterations(200) {
         let disk = MemDisk::new();
         let mut history = History::default();
@@ -110,14 +110,14 @@ pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
         for calls in 0..8 {
             disk.stop_after(calls);
             let opened = open_with(&disk, options.clone());
-            torn += u32::from(opened.is_ok_and(|(_, report)| report.torn.is_some()));
+            torn_tails += u32::from(opened.is_ok_and(|(_, report)| report.torn.is_some()));
             disk.crash(Loss::Some(seed + calls));
         }
 
         history.check_recovered(&open(&disk).0);
     }
 
-    assert!(u64::from(torn) > scale_iterations(20), "only {torn} torn tails");
+    assert!(u64::from(torn_tails) > scale_iterations(20), "only {torn_tails} torn tails");
 }
 
 proptest! {
@@ -128,7 +128,7 @@ proptest! {
     })]
 
     #[test]
-    fn any_steps_and_any_power_cuts_keep_what_was_acknowledged(
+    fn acknowledged_writes_survive_random_operations_and_power_cuts(
         rounds in prop::collection::vec(
             (prop::collection::vec(step(), 0..30), 0..60u64, any::<u64>()),
             1..6,
@@ -142,7 +142,7 @@ proptest! {
                 1 => Loss::Unsynced,
                 _ => Loss::Some(seed),
             };
-            run(&disk, &mut history, &steps, calls, loss).unwrap();
+            run_and_crash(&disk, &mut history, &steps, calls, loss).unwrap();
         }
     }
 }

@@ -33,7 +33,7 @@ fn sample_log(disk: &MemDisk) -> RaftLog {
 
 type LogContents = (LogState, Vec<(u64, Bytes)>);
 
-fn observe(log: &RaftLog) -> LogContents {
+fn read_contents(log: &RaftLog) -> LogContents {
     (log.state(), read_all(log))
 }
 
@@ -60,9 +60,18 @@ fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bo
     let before = files(disk);
     match open_with(disk, small_options()) {
         Ok((log, report)) => Some((log, report.torn.is_some())),
-        Err(LogError::Damaged { file: named, offset, .. }) => {
-            assert!(named <= *file, "flip in {}, error in {}", file.display(), named.display());
-            assert!(named < *file || offset <= bit / 8, "flip at {}, error at {offset}", bit / 8);
+        Err(LogError::Damaged { file: reported, offset, .. }) => {
+            assert!(
+                reported <= *file,
+                "flip in {}, error in {}",
+                file.display(),
+                reported.display()
+            );
+            assert!(
+                reported < *file || offset <= bit / 8,
+                "flip at {}, error at {offset}",
+                bit / 8
+            );
             assert_eq!(files(disk), before, "a refused log was changed");
             None
         }
@@ -73,11 +82,11 @@ fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bo
 #[test]
 fn every_bit_flip_is_refused_or_loses_no_data() {
     let original = MemDisk::new();
-    let before = observe(&sample_log(&original));
+    let before = read_contents(&sample_log(&original));
     original.crash(Loss::Nothing);
 
     let mut refused = 0;
-    let mut cut = 0;
+    let mut truncated = 0;
     for file in segments(&original) {
         for bit in bits_to_flip(&original.content(&file).unwrap()) {
             let disk = original.fork();
@@ -86,20 +95,20 @@ fn every_bit_flip_is_refused_or_loses_no_data() {
                 refused += 1;
                 continue;
             };
-            assert_eq!(observe(&log), before, "bit {bit} of {}", file.display());
-            cut += u32::from(torn);
+            assert_eq!(read_contents(&log), before, "bit {bit} of {}", file.display());
+            truncated += u32::from(torn);
         }
     }
 
     assert!(refused > 30_000, "only {refused} flips were refused");
-    assert!(cut > 200, "only {cut} flips were reported as a torn tail");
+    assert!(truncated > 200, "only {truncated} flips were reported as a torn tail");
 }
 
 #[test]
 fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
     let original = MemDisk::new();
     let log = sample_log(&original);
-    let before = observe(&log);
+    let before = read_contents(&log);
 
     // Cut the power before a shutdown can write the sync mark, the record which proves that the
     // last batch was fsynced.
@@ -108,9 +117,9 @@ fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
     let report = open(&original.fork()).1;
     assert!(!report.marked && report.torn.is_none());
 
-    let last_batch = 25;
+    let last_batch_start = 25;
     let mut refused = 0;
-    let mut cut = 0;
+    let mut truncated = 0;
     // Skip the first segment. A later segment is in use, so corruption in the first can't be
     // mistaken for a torn tail, with or without a sync mark.
     for file in segments(&original).split_off(1) {
@@ -122,20 +131,20 @@ fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
                 continue;
             };
 
-            let after = observe(&log);
-            let same = before.1.starts_with(&after.1) && before.0.vote == after.0.vote;
-            assert!(same, "bit {bit} of {} changed something", file.display());
-            assert!(after.0.last >= Some(last_batch - 1), "more than a batch is gone");
+            let after = read_contents(&log);
+            let is_prefix = before.1.starts_with(&after.1) && before.0.vote == after.0.vote;
+            assert!(is_prefix, "bit {bit} of {} changed something", file.display());
+            assert!(after.0.last >= Some(last_batch_start - 1), "more than a batch is gone");
             assert!(torn || after == before, "bit {bit} of {} is not detected", file.display());
-            cut += u32::from(after != before);
+            truncated += u32::from(after != before);
         }
     }
 
-    assert!(refused > 5000 && cut > 2000, "{refused} refused, {cut} cut");
+    assert!(refused > 5000 && truncated > 2000, "{refused} refused, {truncated} cut");
 }
 
 #[test]
-pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
+pub fn torn_tail_of_any_length_is_truncated_and_earlier_entries_survive() {
     let original = MemDisk::new();
     drop(sample_log(&original));
     original.crash(Loss::Unsynced);
@@ -144,36 +153,39 @@ pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
 
     // Append the batch that will be torn. It occupies the bytes from `start` to `end`.
     let (log, _) = open(&original);
-    let synced = observe(&log);
+    let synced = read_contents(&log);
     append(&log, 28, &entries(28, 4)).unwrap();
-    let whole = observe(&log);
+    let complete = read_contents(&log);
     drop(log);
     original.crash(Loss::Unsynced);
     let content = original.content(&file).unwrap();
     let end = used_len(&content);
 
-    let mut torn = 0;
+    let mut torn_tails = 0;
     for len in start..=end {
         // Tear the batch after `len` bytes, followed either by zeros or by garbage.
         for garbage in [0, 0xa5] {
             let disk = original.fork();
             disk.damage(&file, |bytes| {
-                let behind = (len + 16).min(bytes.len());
+                let garbage_end = (len + 16).min(bytes.len());
                 bytes[len..].fill(0);
-                bytes[len..behind].fill(garbage);
+                bytes[len..garbage_end].fill(garbage);
             });
 
             let (log, report) = open(&disk);
-            let found = observe(&log);
-            assert!(found.1.starts_with(&synced.1) && whole.1.starts_with(&found.1), "{len}");
-            assert_eq!(found.1.len() as u64, report.entries);
-            if let Some(cut) = &report.torn {
-                assert_eq!(cut.file, file);
-                torn += 1;
+            let recovered = read_contents(&log);
+            assert!(
+                recovered.1.starts_with(&synced.1) && complete.1.starts_with(&recovered.1),
+                "{len}"
+            );
+            assert_eq!(recovered.1.len() as u64, report.entries);
+            if let Some(torn_tail) = &report.torn {
+                assert_eq!(torn_tail.file, file);
+                torn_tails += 1;
             }
 
             // The recovered log accepts appends, and the next start finds no torn tail.
-            let next = found.0.last.unwrap() + 1;
+            let next = recovered.0.last.unwrap() + 1;
             append(&log, next, &[entry(next, 5, 10)]).unwrap();
             drop(log);
             let (log, report) = open(&disk);
@@ -181,11 +193,11 @@ pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
         }
     }
 
-    assert!(torn > (end - start) * 3 / 2, "{torn} of {}", end - start);
+    assert!(torn_tails > (end - start) * 3 / 2, "{torn_tails} of {}", end - start);
 }
 
 #[test]
-pub fn lost_files_are_noticed() {
+pub fn missing_segment_is_detected() {
     let original = MemDisk::new();
     let (log, _) = open(&original);
     append(&log, 0, &entries(0, 150)).unwrap();
@@ -206,14 +218,14 @@ pub fn lost_files_are_noticed() {
 }
 
 #[test]
-pub fn shortened_swapped_and_emptied_files_are_noticed() {
+pub fn resized_zeroed_and_duplicated_segments_are_detected() {
     let original = MemDisk::new();
     let (log, _) = open(&original);
     append(&log, 0, &entries(0, 150)).unwrap();
     drop(log);
     let files = segments(&original);
 
-    let refused = |change: &dyn Fn(&MemDisk)| {
+    let is_refused_after = |change: &dyn Fn(&MemDisk)| {
         let disk = original.fork();
         change(&disk);
         matches!(open_with(&disk, small_options()), Err(LogError::Damaged { .. }))
@@ -221,23 +233,23 @@ pub fn shortened_swapped_and_emptied_files_are_noticed() {
 
     for file in &files {
         for len in [0, 63, 64, 100, 4095] {
-            assert!(refused(&|disk| disk.damage(file, |bytes| bytes.truncate(len))));
+            assert!(is_refused_after(&|disk| disk.damage(file, |bytes| bytes.truncate(len))));
         }
-        assert!(refused(&|disk| disk.damage(file, |bytes| bytes.push(0))));
-        assert!(refused(&|disk| disk.damage(file, |bytes| bytes.fill(0))));
+        assert!(is_refused_after(&|disk| disk.damage(file, |bytes| bytes.push(0))));
+        assert!(is_refused_after(&|disk| disk.damage(file, |bytes| bytes.fill(0))));
     }
 
     let other = original.content(&files[1]).unwrap();
-    assert!(refused(&|disk| disk.damage(&files[2], |bytes| bytes.clone_from(&other))));
+    assert!(is_refused_after(&|disk| disk.damage(&files[2], |bytes| bytes.clone_from(&other))));
 }
 
 #[test]
 fn intact_segment_from_another_log_is_detected() {
     let ours = MemDisk::new();
     let theirs = MemDisk::new();
-    for (disk, time) in [(&ours, 1), (&theirs, 2)] {
+    for (disk, version) in [(&ours, 1), (&theirs, 2)] {
         let (log, _) = open(disk);
-        let entries: Vec<_> = (0..150).map(|index| entry(index, time, 100)).collect();
+        let entries: Vec<_> = (0..150).map(|index| entry(index, version, 100)).collect();
         append(&log, 0, &entries).unwrap();
     }
 
@@ -309,8 +321,8 @@ fn first_released_format_still_opens() {
 #[test]
 fn written_bytes_match_the_first_released_format() {
     let golden = include_str!("format-1.hex");
-    let today = MemDisk::new();
-    let (log, _) = open(&today);
+    let disk = MemDisk::new();
+    let (log, _) = open(&disk);
 
     wait(|done| log.save_vote(Bytes::from("term 9"), done)).unwrap();
     append(&log, 5, &["five", "six", "7"].map(Bytes::from)).unwrap();
@@ -320,7 +332,7 @@ fn written_bytes_match_the_first_released_format() {
     wait(|done| log.purge(5, Bytes::from("id 5"), done)).unwrap();
     log.shutdown();
 
-    let written = today.content(&segments(&today)[0]).unwrap();
+    let written = disk.content(&segments(&disk)[0]).unwrap();
     let lines: Vec<_> = written[..used_len(&written)].chunks(32).map(hex::encode).collect();
     assert_eq!(lines.join("\n"), golden.trim(), "the on-disk format has changed");
 }

@@ -12,16 +12,16 @@ use super::{
 };
 
 /// Polls until `condition` holds. Panics after about two minutes.
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
+fn wait_until(description: &str, condition: impl Fn() -> bool) {
     // Nothing is ever sent on this channel, so `recv_timeout` acts as a sleep.
-    let (_sender, never) = mpsc::channel::<()>();
+    let (_sender, idle_receiver) = mpsc::channel::<()>();
     for _ in 0..60_000 {
         if condition() {
             return;
         }
-        let _ = never.recv_timeout(Duration::from_millis(2));
+        let _ = idle_receiver.recv_timeout(Duration::from_millis(2));
     }
-    panic!("timed out waiting until: {what}");
+    panic!("timed out waiting until: {description}");
 }
 
 #[test]
@@ -30,8 +30,8 @@ fn failed_fsync_is_fatal_and_never_retried() {
         let disk = MemDisk::new();
         let (log, _) = open_with(&disk, options.clone()).unwrap();
         // Wait for preallocation, so that its fsyncs aren't counted.
-        let prepared = if options.inline { 1 } else { 2 };
-        wait_until("the next segment is ready", || segments(&disk).len() == prepared);
+        let segment_count = if options.inline { 1 } else { 2 };
+        wait_until("the next segment is ready", || segments(&disk).len() == segment_count);
         append(&log, 0, &entries(0, 5)).unwrap();
 
         disk.fail_syncs(true);
@@ -81,20 +81,24 @@ fn data_recovered_after_a_failed_fsync_is_made_durable() {
         // Whatever the next start recovers must also survive a power cut.
         let (log, _) = open(&disk);
         let state = log.state();
-        let found = read_all(&log);
+        let recovered = read_all(&log);
         assert_eq!(state.vote.as_deref(), Some(b"term".as_slice()));
 
         drop(log);
         disk.crash(Loss::Unsynced);
         let (log, _) = open(&disk);
-        assert_eq!((log.state(), read_all(&log)), (state, found), "{count} entries of {len} bytes");
+        assert_eq!(
+            (log.state(), read_all(&log)),
+            (state, recovered),
+            "{count} entries of {len} bytes"
+        );
     }
 }
 
 #[test]
 fn failed_truncation_of_a_torn_batch_is_repeated_at_next_start() {
     let options = LogOptions { segment_bytes: 16 << 10, ..small_options() };
-    let mut torn = 0;
+    let mut torn_tails = 0;
     for seed in 0..100 {
         let disk = MemDisk::new();
         let (log, _) = open_with(&disk, options.clone()).unwrap();
@@ -102,14 +106,15 @@ fn failed_truncation_of_a_torn_batch_is_repeated_at_next_start() {
 
         // Tear a batch by cutting the power between its write and its fsync.
         disk.stop_after(1);
-        let large = |time| (3..7).map(|index| entry(index, time, 600)).collect::<Vec<_>>();
-        append(&log, 3, &large(1)).unwrap_err();
+        let large_batch =
+            |version| (3..7).map(|index| entry(index, version, 600)).collect::<Vec<_>>();
+        append(&log, 3, &large_batch(1)).unwrap_err();
         drop(log);
         disk.crash(Loss::Some(seed));
 
         // The fsync of the intact records succeeds, but the fsync of the truncation fails.
         disk.fail_syncs_after(1);
-        torn += u32::from(open_with(&disk, options.clone()).is_err());
+        torn_tails += u32::from(open_with(&disk, options.clone()).is_err());
         disk.crash(Loss::Nothing);
 
         let (log, _) = open_with(&disk, options.clone()).unwrap();
@@ -124,11 +129,11 @@ fn failed_truncation_of_a_torn_batch_is_repeated_at_next_start() {
         assert_eq!(log.state().last, Some(next), "seed {seed}");
     }
 
-    assert!(torn > 50, "only {torn} torn tails");
+    assert!(torn_tails > 50, "only {torn_tails} torn tails");
 }
 
 #[test]
-fn everything_queued_behind_a_failed_sync_fails_in_order() {
+fn every_append_queued_behind_a_failed_fsync_fails() {
     let disk = MemDisk::new();
     // Stay within one segment: creating the next would fail with a different error.
     let options = LogOptions { segment_bytes: 64 << 10, ..threaded_options() };
@@ -163,7 +168,7 @@ fn failed_fsync_at_startup_fails_the_open() {
 }
 
 #[test]
-fn full_disk_is_a_clear_error_and_opens_again_without_loss() {
+fn full_disk_is_reported_and_the_log_reopens_without_loss() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     disk.limit(Some(disk.used()));

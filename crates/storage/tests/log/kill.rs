@@ -59,17 +59,18 @@ fn child_process() {
         // Steps 11 and 31 of each cycle remove entries. They are reported before they run, because
         // the kill may come before their callback. All pending acknowledgements must be printed
         // first, so that the parent sees the events in order.
-        let drops = matches!(step % 37, 11 | 31);
-        while pending.load(Ordering::SeqCst) > if drops { 0 } else { 20 } {
+        let removes_entries = matches!(step % 37, 11 | 31);
+        while pending.load(Ordering::SeqCst) > if removes_entries { 0 } else { 20 } {
             std::thread::yield_now();
         }
 
         // A number that is unique to this write, and that grows across rounds.
-        let time = round << 32 | step;
+        let version = round << 32 | step;
         match step % 37 {
-            5 => {
-                log.save_vote(Bytes::from(time.to_string()), on_durable(format!("\nvote {time}\n")))
-            }
+            5 => log.save_vote(
+                Bytes::from(version.to_string()),
+                on_durable(format!("\nvote {version}\n")),
+            ),
             11 => {
                 let from = next.saturating_sub(3).max(log.state().first.unwrap_or(next));
                 print_line(format!("\ncut {from}\n"));
@@ -80,10 +81,10 @@ fn child_process() {
                 print_line(format!("\npurge {}\n", next - 100));
                 log.purge(next - 100, Bytes::from("id"), on_durable(String::new()));
             }
-            more => {
-                let count = more % 5 + 1;
-                let entries = (next..next + count).map(|index| entry(index, time, 150));
-                let line = format!("\nentries {next} {count} {time}\n");
+            cycle_step => {
+                let count = cycle_step % 5 + 1;
+                let entries = (next..next + count).map(|index| entry(index, version, 150));
+                let line = format!("\nentries {next} {count} {version}\n");
                 log.append(next, entries.collect(), on_durable(line));
                 next += count;
             }
@@ -107,10 +108,10 @@ impl AcknowledgedWrites {
             words.iter().skip(1).map(|word| word.parse().ok()).collect();
 
         match (words.first(), numbers.as_deref()) {
-            (Some(&"entries"), Some(&[first, count, time])) => {
-                self.entries.extend((first..first + count).map(|index| (index, time)));
+            (Some(&"entries"), Some(&[first, count, version])) => {
+                self.entries.extend((first..first + count).map(|index| (index, version)));
             }
-            (Some(&"vote"), Some(&[time])) => self.vote = time,
+            (Some(&"vote"), Some(&[version])) => self.vote = version,
             (Some(&"cut"), Some(&[from])) => drop(self.entries.split_off(&from)),
             (Some(&"purge"), Some(&[upto])) => {
                 self.entries = self.entries.split_off(&(upto + 1));
@@ -155,9 +156,9 @@ fn kill_9_loses_nothing_that_was_acknowledged() {
         total += received;
 
         let (_data, log) = open(dir.path());
-        let found: BTreeMap<_, _> = read_all(&log).into_iter().collect();
-        for (index, time) in &acknowledged.entries {
-            assert_eq!(found.get(index), Some(&entry(*index, *time, 150)), "round {round}");
+        let recovered: BTreeMap<_, _> = read_all(&log).into_iter().collect();
+        for (index, version) in &acknowledged.entries {
+            assert_eq!(recovered.get(index), Some(&entry(*index, *version, 150)), "round {round}");
         }
 
         let vote = log.state().vote.map(|vote| String::from_utf8(vote.to_vec()).unwrap());

@@ -47,33 +47,34 @@ pub struct History {
     current: Model,
     /// The valid outcomes of a crash: the last acknowledged state, and the state after each later
     /// record. Empty if all writes were acknowledged.
-    possible: Vec<Model>,
+    crash_states: Vec<Model>,
     committed: u64,
-    time: u64,
+    step_count: u64,
 }
 
 impl History {
     /// Applies `step` to the model and the log. An error means that the log's disk has stopped.
     pub fn step(&mut self, log: &RaftLog, step: &Step) -> Result<(), LogError> {
-        self.time += 1;
-        if self.possible.is_empty() {
-            self.possible.push(self.current.clone());
+        self.step_count += 1;
+        if self.crash_states.is_empty() {
+            self.crash_states.push(self.current.clone());
         }
 
         let outcome = match *step {
             Step::Append(count, len) => {
                 let first = self.current.next;
-                let new: Vec<_> =
-                    (first..first + count).map(|index| entry(index, self.time, len)).collect();
-                for (index, entry) in (first..).zip(&new) {
+                let new_entries: Vec<_> = (first..first + count)
+                    .map(|index| entry(index, self.step_count, len))
+                    .collect();
+                for (index, entry) in (first..).zip(&new_entries) {
                     self.current.entries.insert(index, entry.clone());
                     self.current.next = index + 1;
-                    self.possible.push(self.current.clone());
+                    self.crash_states.push(self.current.clone());
                 }
-                append(log, first, &new)
+                append(log, first, &new_entries)
             }
             Step::Vote => {
-                let vote = Bytes::from(format!("vote {}", self.time));
+                let vote = Bytes::from(format!("vote {}", self.step_count));
                 self.current.vote = Some(vote.clone());
                 wait(|done| log.save_vote(vote, done))
             }
@@ -105,26 +106,26 @@ impl History {
         };
 
         // Once the log has acknowledged the step, only the current state is valid after a crash.
-        self.possible.push(self.current.clone());
-        outcome.inspect(|()| self.possible.clear())
+        self.crash_states.push(self.current.clone());
+        outcome.inspect(|()| self.crash_states.clear())
     }
 
     /// Asserts that the recovered log is in one of the possible states, and adopts that state.
     pub fn check_recovered(&mut self, log: &RaftLog) {
-        let found = observe(log);
+        let recovered = observe(log);
         let current = [self.current.clone()];
-        let possible = if self.possible.is_empty() { &current[..] } else { &self.possible };
-        assert!(possible.contains(&found), "{found:#?}\nis none of\n{possible:#?}");
+        let possible = if self.crash_states.is_empty() { &current[..] } else { &self.crash_states };
+        assert!(possible.contains(&recovered), "{recovered:#?}\nis none of\n{possible:#?}");
 
         if let Some(committed) = log.state().committed {
             let committed = u64::from_le_bytes(committed[..].try_into().unwrap());
             assert!(committed <= self.committed);
-            assert!(committed <= found.next, "committed before {committed}: {found:?}");
+            assert!(committed <= recovered.next, "committed before {committed}: {recovered:?}");
         }
 
-        self.committed = self.committed.min(found.next);
-        self.current = found;
-        self.possible.clear();
+        self.committed = self.committed.min(recovered.next);
+        self.current = recovered;
+        self.crash_states.clear();
     }
 
     /// Asserts that the running log matches the model.

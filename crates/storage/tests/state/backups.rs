@@ -10,7 +10,7 @@ use jeton_storage::state::{
     BackupReader, BaseReader, StateError, convert_backup_to_base, publish_backup, write_backup,
 };
 
-use super::world::{DIR, Log, World, synced};
+use super::world::{DIR, Log, World, skip_log_sync};
 
 const BACKUP_PATH: &str = "/state/taken";
 type Rows = Vec<(Bytes, Bytes)>;
@@ -34,7 +34,7 @@ fn create_backup(rows: u32, bytes: usize) -> (World, Rows) {
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
-    state.checkpoint(&synced).unwrap();
+    state.checkpoint(&skip_log_sync).unwrap();
     let base = state.build_base().unwrap().unwrap();
 
     let path = Path::new(DIR).join("outgoing-0.tmp");
@@ -103,24 +103,24 @@ fn backup_contains_filtered_rows_and_converts_back_to_a_base() {
 fn every_bit_flip_and_truncation_is_reported_with_its_offset() {
     let (world, _) = create_backup(40, 9);
     let intact = content(&world);
-    let check = |what: &str| match read(&world) {
+    let assert_detected = |case: &str| match read(&world) {
         Err(StateError::Damaged { reason, .. }) => {
-            assert!(reason.contains("byte"), "{what}: {reason}")
+            assert!(reason.contains("byte"), "{case}: {reason}")
         }
-        other => panic!("{what}: {other:?}"),
+        other => panic!("{case}: {other:?}"),
     };
 
     for offset in 0..intact.len() {
         let mut flipped = intact.clone();
         flipped[offset] ^= 1 << (offset % 8);
         overwrite_backup(&world, &flipped);
-        check(&format!("byte {offset}"));
+        assert_detected(&format!("byte {offset}"));
         overwrite_backup(&world, &intact[..offset]);
-        check(&format!("truncated at {offset}"));
+        assert_detected(&format!("truncated at {offset}"));
     }
 
     overwrite_backup(&world, &[&intact[..], &[0]].concat());
-    check("one byte appended");
+    assert_detected("one byte appended");
 }
 
 #[test]
@@ -175,7 +175,9 @@ fn read_with_bad_frame(frame: &[u8], raw: u32) -> String {
     let head_len = 13 + u32::from_be_bytes(intact[15..19].try_into().unwrap()) as usize;
     overwrite_backup(&world, &[&intact[..14 + head_len], &head, frame].concat());
 
-    let Err(StateError::Damaged { reason, .. }) = read(&world) else { panic!("the frame was not reported as corrupt") };
+    let Err(StateError::Damaged { reason, .. }) = read(&world) else {
+        panic!("the frame was not reported as corrupt")
+    };
     reason
 }
 

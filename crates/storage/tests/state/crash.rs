@@ -4,7 +4,7 @@ use jeton_storage::disk::{Disk, Loss};
 use jeton_storage::state::{State, StateError};
 use rand::{RngCore, SeedableRng};
 
-use super::world::{Entry, Log, World, scale_iterations, synced};
+use super::world::{Entry, Log, World, scale_iterations, skip_log_sync};
 
 /// The progress and the result of one run of the workload.
 struct WorkloadOutcome {
@@ -16,9 +16,9 @@ struct WorkloadOutcome {
 }
 
 /// Runs two checkpoints, a base build, a checkpoint, a snapshot install and a final checkpoint.
-fn run_workload(world: &World, state: &State, log: &Log, received: &[u8]) -> WorkloadOutcome {
+fn run_workload(world: &World, state: &State, log: &Log, snapshot: &[u8]) -> WorkloadOutcome {
     let mut outcome = WorkloadOutcome { purged: 0, durable: 0, result: Ok(()) };
-    outcome.result = run_workload_steps(world, state, log, received, &mut outcome);
+    outcome.result = run_workload_steps(world, state, log, snapshot, &mut outcome);
     outcome
 }
 
@@ -26,13 +26,13 @@ fn run_workload_steps(
     world: &World,
     state: &State,
     log: &Log,
-    received: &[u8],
+    snapshot: &[u8],
     outcome: &mut WorkloadOutcome,
 ) -> Result<(), StateError> {
     for index in 1..=6 {
         log.apply(state, index)?;
         if index % 2 == 0 {
-            outcome.durable = state.checkpoint(&synced)?.unwrap().index;
+            outcome.durable = state.checkpoint(&skip_log_sync)?.unwrap().index;
         }
         if index == 4 {
             outcome.purged = state.build_base()?.unwrap().marker.index;
@@ -42,7 +42,7 @@ fn run_workload_steps(
     // The node falls behind after entry 7, and installs a snapshot at index 10.
     log.apply(state, 7)?;
     let file = state.incoming_path(10);
-    if super::model::receive(world, received, &file).is_err() {
+    if super::model::receive(world, snapshot, &file).is_err() {
         return Err(StateError::Stopped("receiving failed".into()));
     }
     let installed = state.install(&file)?;
@@ -51,12 +51,12 @@ fn run_workload_steps(
     outcome.durable = 10;
 
     log.apply(state, 11)?;
-    outcome.durable = state.checkpoint(&synced)?.unwrap().index;
+    outcome.durable = state.checkpoint(&skip_log_sync)?.unwrap().index;
     Ok(())
 }
 
 /// Returns a log of 11 entries, and another node's base file at index 10.
-fn history() -> (Log, Vec<u8>) {
+fn log_and_snapshot() -> (Log, Vec<u8>) {
     let mut log = Log::default();
     let key = |first: u8, number: u64| vec![first, u8::try_from(number % 4).unwrap()];
     let entry = |number: u64| {
@@ -71,17 +71,17 @@ fn history() -> (Log, Vec<u8>) {
     for number in 1..=10 {
         log.push(entry(number));
     }
-    let received = super::model::build_remote_base(&log);
+    let snapshot = super::model::build_remote_base(&log);
     log.push(entry(11));
-    (log, received)
+    (log, snapshot)
 }
 
 /// At each crash point, several seeds choose which unsynced data is lost.
 #[test]
 pub fn a_crash_at_any_call_of_the_disk_loses_nothing() {
-    let (log, received) = history();
+    let (log, snapshot) = log_and_snapshot();
     let crashes: u32 =
-        (0..scale_iterations(8)).map(|seed| crash_at_each_call(seed.into(), &log, &received)).sum();
+        (0..scale_iterations(8)).map(|seed| crash_at_each_call(seed.into(), &log, &snapshot)).sum();
     assert!(crashes > scale_iterations(500), "only {crashes} crashes were tested");
 }
 
@@ -89,20 +89,20 @@ pub fn a_crash_at_any_call_of_the_disk_loses_nothing() {
 /// because the node may purge its log before the power fails.
 #[test]
 pub fn recovered_state_survives_a_later_power_cut() {
-    let (log, received) = history();
+    let (log, snapshot) = log_and_snapshot();
     for calls in 0.. {
         let world = World::default();
         let (state, _) = world.open().unwrap();
         world.disk.stop_after(calls);
-        let outcome = run_workload(&world, &state, &log, &received);
+        let outcome = run_workload(&world, &state, &log, &snapshot);
         drop(state);
 
         world.disk.crash(Loss::Nothing);
-        let (_, found) = world.open().unwrap();
+        let (_, after_kill) = world.open().unwrap();
 
         world.disk.crash(Loss::Unsynced);
-        let (_, again) = world.open().unwrap();
-        assert_eq!(found.applied, again.applied, "killed at call {calls}");
+        let (_, after_power_cut) = world.open().unwrap();
+        assert_eq!(after_kill.applied, after_power_cut.applied, "killed at call {calls}");
 
         if outcome.result.is_ok() {
             break;
@@ -112,51 +112,54 @@ pub fn recovered_state_survives_a_later_power_cut() {
 
 /// Tests every combination of a crash during the workload and a second crash during the recovery.
 /// Returns the number of combinations.
-fn crash_at_each_call(seed: u64, log: &Log, received: &[u8]) -> u32 {
+fn crash_at_each_call(seed: u64, log: &Log, snapshot: &[u8]) -> u32 {
     let mut crashes = 0;
     for calls in 0.. {
         let mut completed = false;
-        for second in 0.. {
+        for recovery_calls in 0.. {
             let world = World::default();
             let (state, _) = world.open().unwrap();
             world.disk.stop_after(calls);
-            let outcome = run_workload(&world, &state, log, received);
+            let outcome = run_workload(&world, &state, log, snapshot);
             drop(state);
             completed = outcome.result.is_ok();
-            world.crash(seed << 32 | (calls * 1_000 + second));
+            world.crash(seed << 32 | (calls * 1_000 + recovery_calls));
 
             // The recovery is interrupted as well, at each of its own steps.
-            world.disk.stop_after(second);
+            world.disk.stop_after(recovery_calls);
             let interrupted = world.open();
             let recovery_completed = interrupted.is_ok();
             drop(interrupted);
-            world.crash(seed << 33 | (calls * 7_777 + second));
+            world.crash(seed << 33 | (calls * 7_777 + recovery_calls));
 
             let (state, report) = world.open().unwrap();
             let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
             assert!(
                 applied >= outcome.purged && applied >= outcome.durable,
-                "crash at {calls} and {second}: {report:?}"
+                "crash at {calls} and {recovery_calls}: {report:?}"
             );
 
             let base = state.base().map_or(0, |base| base.marker.index);
             assert!(base <= applied, "the base file is ahead of the state");
             // The node never applied entries 8 to 10, so it can reach index 10 only through the
             // snapshot.
-            assert!(applied < 10 || base >= 10, "crash at {calls} and {second}: {report:?}");
-            log.compare(&state);
+            assert!(
+                applied < 10 || base >= 10,
+                "crash at {calls} and {recovery_calls}: {report:?}"
+            );
+            log.assert_matches(&state);
 
             // The recovered state must be able to catch up, and to survive another crash.
             log.replay(&state).unwrap();
-            log.compare(&state);
-            state.checkpoint(&synced).unwrap();
+            log.assert_matches(&state);
+            state.checkpoint(&skip_log_sync).unwrap();
             drop(state);
             world.crash(0);
 
             let (state, report) = world.open().unwrap();
             assert_eq!(report.applied, Some(log.marker(11)));
-            assert!(!report.rebuilt, "crash at {calls} and {second}: {report:?}");
-            log.compare(&state);
+            assert!(!report.rebuilt, "crash at {calls} and {recovery_calls}: {report:?}");
+            log.assert_matches(&state);
 
             crashes += 1;
             if recovery_completed {
@@ -174,50 +177,50 @@ fn crash_at_each_call(seed: u64, log: &Log, received: &[u8]) -> u32 {
 /// when the base is received.
 #[test]
 fn install_does_not_reread_the_received_base() {
-    let (log, received) = history();
+    let (log, snapshot) = log_and_snapshot();
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
 
     let file = state.incoming_path(10);
-    super::model::receive(&world, &received, &file).unwrap();
+    super::model::receive(&world, &snapshot, &file).unwrap();
     drop(state.receive(&file).unwrap());
-    let ready = state.receive(&file).unwrap();
-    assert_eq!(*ready.marker(), log.marker(10));
+    let received_base = state.receive(&file).unwrap();
+    assert_eq!(*received_base.marker(), log.marker(10));
 
     // Zero the file, so that the install would fail if it read the file again.
     world.disk.damage(&file, |content| content.fill(0));
-    assert_eq!(state.install_received(ready).unwrap(), log.marker(10));
+    assert_eq!(state.install_received(received_base).unwrap(), log.marker(10));
 }
 
 #[test]
 fn a_failed_sync_stops_the_store() {
-    let (log, _) = history();
+    let (log, _) = log_and_snapshot();
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
 
     world.disk.fail_syncs(true);
-    assert!(state.checkpoint(&synced).is_err());
+    assert!(state.checkpoint(&skip_log_sync).is_err());
 
     world.disk.fail_syncs(false);
-    assert!(matches!(state.checkpoint(&synced), Err(StateError::Stopped(_))));
+    assert!(matches!(state.checkpoint(&skip_log_sync), Err(StateError::Stopped(_))));
     assert!(matches!(state.begin(), Err(StateError::Stopped(_))));
     assert!(matches!(state.build_base(), Err(StateError::Stopped(_))));
 }
 
 #[test]
 fn the_state_on_disk_is_never_ahead_of_the_log() {
-    let (log, _) = history();
+    let (log, _) = log_and_snapshot();
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
 
-    let refused = state.checkpoint(&|index| {
+    let result = state.checkpoint(&|index| {
         assert_eq!(index, 1);
         Err("the log's disk is gone".into())
     });
-    assert!(matches!(refused, Err(StateError::Log { index: 1, .. })));
+    assert!(matches!(result, Err(StateError::Log { index: 1, .. })));
 
     drop(state);
     world.crash(1);
@@ -226,24 +229,24 @@ fn the_state_on_disk_is_never_ahead_of_the_log() {
 
 #[test]
 fn checkpoint_and_base_build_recover_from_a_full_disk() {
-    let (log, _) = history();
+    let (log, _) = log_and_snapshot();
     let world = World::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
 
     let used = world.disk.used();
     world.disk.limit(Some(used + 100));
-    assert!(state.checkpoint(&synced).unwrap_err().is_disk_full());
+    assert!(state.checkpoint(&skip_log_sync).unwrap_err().is_disk_full());
     assert_eq!(world.disk.used(), used, "a failed checkpoint must free its partial file");
 
     log.apply(&state, 2).unwrap();
-    log.compare(&state);
-    assert!(state.checkpoint(&synced).unwrap_err().is_disk_full());
+    log.assert_matches(&state);
+    assert!(state.checkpoint(&skip_log_sync).unwrap_err().is_disk_full());
 
     // With free space, the first checkpoint writes the overlay that was frozen at entry 1.
     world.disk.limit(None);
-    assert_eq!(state.checkpoint(&synced).unwrap(), Some(log.marker(1)));
-    assert_eq!(state.checkpoint(&synced).unwrap(), Some(log.marker(2)));
+    assert_eq!(state.checkpoint(&skip_log_sync).unwrap(), Some(log.marker(1)));
+    assert_eq!(state.checkpoint(&skip_log_sync).unwrap(), Some(log.marker(2)));
     assert_eq!(state.overlay_bytes(), 0);
 
     world.disk.limit(Some(world.disk.used() + 100));
@@ -251,7 +254,7 @@ fn checkpoint_and_base_build_recover_from_a_full_disk() {
     world.disk.limit(None);
     assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(2));
     assert!(world.disk.exists(&state.base().unwrap().path).unwrap());
-    log.compare(&state);
+    log.assert_matches(&state);
 }
 
 /// Returns an entry of incompressible rows.
@@ -274,7 +277,7 @@ fn base_build_on_a_full_disk_removes_the_older_base() {
     for seed in 1..=3 {
         let index = log.push(random_rows(200, seed));
         log.apply(&state, index).unwrap();
-        state.checkpoint(&synced).unwrap();
+        state.checkpoint(&skip_log_sync).unwrap();
         if index < 3 {
             state.build_base().unwrap();
         }
@@ -282,7 +285,7 @@ fn base_build_on_a_full_disk_removes_the_older_base() {
 
     world.disk.limit(Some(world.disk.used() + 10_000));
     assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(3));
-    log.compare(&state);
+    log.assert_matches(&state);
     let names = world.files();
     assert!(!names.contains(&"base-00000000000000000001".to_owned()), "{names:?}");
 
@@ -290,7 +293,7 @@ fn base_build_on_a_full_disk_removes_the_older_base() {
     let index = log.push(random_rows(600, 4));
     world.disk.limit(None);
     log.apply(&state, index).unwrap();
-    state.checkpoint(&synced).unwrap();
+    state.checkpoint(&skip_log_sync).unwrap();
     world.disk.limit(Some(world.disk.used()));
     let before = world.files();
     assert!(state.build_base().unwrap_err().is_disk_full());
@@ -300,5 +303,5 @@ fn base_build_on_a_full_disk_removes_the_older_base() {
     world.crash(1);
     let (state, report) = world.open().unwrap();
     assert_eq!((report.applied, report.rebuilt), (Some(log.marker(4)), false));
-    log.compare(&state);
+    log.assert_matches(&state);
 }

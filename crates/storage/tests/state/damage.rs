@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use jeton_core::tables::ReadTables as _;
 use jeton_storage::state::{BaseReader, Finding, State, StateError};
 
-use super::world::{DIR, Log, World, bit_step, synced};
+use super::world::{DIR, Log, World, bit_step, skip_log_sync};
 
 fn log() -> Log {
     let mut log = Log::default();
@@ -20,12 +20,12 @@ fn log() -> Log {
 }
 
 /// Builds a state with checkpoints at indexes 1 to 4, and bases at the indexes in `bases`.
-fn world(log: &Log, bases: &[u64]) -> (World, State) {
+fn populated_world(log: &Log, bases: &[u64]) -> (World, State) {
     let world = World::default();
     let (state, _) = world.open().unwrap();
     for index in 1..=4 {
         log.apply(&state, index).unwrap();
-        state.checkpoint(&synced).unwrap();
+        state.checkpoint(&skip_log_sync).unwrap();
         if bases.contains(&index) {
             state.build_base().unwrap().unwrap();
         }
@@ -33,9 +33,9 @@ fn world(log: &Log, bases: &[u64]) -> (World, State) {
     (world, state)
 }
 
-fn file(world: &World, name: &str) -> PathBuf {
+fn newest_file(world: &World, name: &str) -> PathBuf {
     let names = world.files();
-    let name = names.iter().rfind(|found| found.starts_with(name)).unwrap();
+    let name = names.iter().rfind(|candidate| candidate.starts_with(name)).unwrap();
     Path::new(DIR).join(name)
 }
 
@@ -47,14 +47,14 @@ fn file_indexes(world: &World, prefix: &str) -> Vec<u64> {
 #[test]
 fn last_two_bases_and_the_redo_files_between_them_are_retained() {
     let log = log();
-    let (world, state) = world(&log, &[2, 3, 4]);
+    let (world, state) = populated_world(&log, &[2, 3, 4]);
     assert_eq!(file_indexes(&world, "base-"), [3, 4]);
     assert_eq!(file_indexes(&world, "redo-"), [4]);
 
     drop(state);
     let (state, report) = world.open().unwrap();
     assert_eq!((report.applied, report.findings), (Some(log.marker(4)), vec![]));
-    log.compare(&state);
+    log.assert_matches(&state);
 }
 
 #[test]
@@ -62,13 +62,13 @@ pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
     let log = log();
     // The state is rebuilt from redo files alone, or from the previous base.
     for bases in [&[3][..], &[1, 3]] {
-        let (intact, state) = world(&log, bases);
+        let (intact, state) = populated_world(&log, bases);
         drop(state);
-        let path = file(&intact, "base-");
+        let path = newest_file(&intact, "base-");
         let bits = intact.disk.content(&path).unwrap().len() as u64 * 8;
 
         for bit in (0..bits).step_by(bit_step()) {
-            let (world, state) = world(&log, bases);
+            let (world, state) = populated_world(&log, bases);
             drop(state);
             world.disk.flip_bit(&path, bit);
             assert!(BaseReader::verify(&*world.state_disk(), &path).is_err(), "bit {bit}");
@@ -77,16 +77,16 @@ pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
             assert!(report.rebuilt);
             assert!(matches!(report.findings[..], [Finding::BaseDamaged { index: 3, .. }]));
             assert_eq!(report.applied, Some(log.marker(4)), "bit {bit}");
-            log.compare(&state);
+            log.assert_matches(&state);
 
             // After the next base file, a restart finds no corruption.
             log.apply(&state, 5).unwrap();
-            state.checkpoint(&synced).unwrap();
+            state.checkpoint(&skip_log_sync).unwrap();
             assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(5));
             drop(state);
             let (state, report) = world.open().unwrap();
             assert_eq!((report.rebuilt, report.findings), (false, Vec::new()));
-            log.compare(&state);
+            log.assert_matches(&state);
         }
     }
 }
@@ -95,8 +95,8 @@ pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
 fn damaged_or_missing_redo_file_fails_base_build_until_restart() {
     let log = log();
     for (index, is_missing) in [(2, true), (4, true), (2, false), (4, false)] {
-        let (world, state) = world(&log, &[1]);
-        let path = file(&world, &format!("redo-{index:020}"));
+        let (world, state) = populated_world(&log, &[1]);
+        let path = newest_file(&world, &format!("redo-{index:020}"));
         if is_missing {
             world.state_disk().remove(&path).unwrap()
         } else {
@@ -111,35 +111,35 @@ fn damaged_or_missing_redo_file_fails_base_build_until_restart() {
         let (state, report) = world.open().unwrap();
         assert_eq!(report.applied, Some(log.marker(index - 1)));
         log.replay(&state).unwrap();
-        state.checkpoint(&synced).unwrap();
+        state.checkpoint(&skip_log_sync).unwrap();
         assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(5));
-        log.compare(&state);
+        log.assert_matches(&state);
     }
 }
 
 #[test]
 fn open_fails_with_advice_if_all_bases_are_damaged() {
     let log = log();
-    let (world, state) = world(&log, &[1, 3]);
+    let (world, state) = populated_world(&log, &[1, 3]);
     drop(state);
     for index in file_indexes(&world, "base-") {
-        world.disk.flip_bit(&file(&world, &format!("base-{index:020}")), 999);
+        world.disk.flip_bit(&newest_file(&world, &format!("base-{index:020}")), 999);
     }
 
-    let Err(lost) = world.open() else { panic!("the corruption was not detected") };
-    assert!(matches!(lost, StateError::Lost { .. }), "{lost}");
-    assert!(lost.to_string().contains("add it again as a new node"), "{lost}");
+    let Err(error) = world.open() else { panic!("the corruption was not detected") };
+    assert!(matches!(error, StateError::Lost { .. }), "{error}");
+    assert!(error.to_string().contains("add it again as a new node"), "{error}");
 }
 
 #[test]
 pub fn reading_a_corrupt_frame_returns_an_error() {
     let log = log();
-    let (world, state) = world(&log, &[4]);
+    let (world, state) = populated_world(&log, &[4]);
     // Reopen to empty the cache, so that the rows are read from the base on demand.
     drop(state);
     let (state, _) = world.open().unwrap();
 
-    let path = file(&world, "base-");
+    let path = newest_file(&world, "base-");
     let bits = world.disk.content(&path).unwrap().len() as u64 * 8;
     // Flip a bit in the middle of the file's only frame of rows.
     world.disk.flip_bit(&path, bits * 3 / 4);
@@ -148,45 +148,45 @@ pub fn reading_a_corrupt_frame_returns_an_error() {
 
     // Maintenance rechecks the frame and stops the store. A restart then rebuilds the state.
     assert!(state.base_needs_maintenance() && state.maintain_base().is_err());
-    let stopped = state.check().unwrap_err().to_string();
-    assert!(stopped.contains(path.to_str().unwrap()), "{stopped}");
+    let message = state.check().unwrap_err().to_string();
+    assert!(message.contains(path.to_str().unwrap()), "{message}");
     drop(state);
 
     let (state, report) = world.open().unwrap();
     assert!(report.rebuilt);
     assert_eq!(report.applied, Some(log.marker(4)));
-    log.compare(&state);
+    log.assert_matches(&state);
 }
 
 #[test]
-pub fn every_flipped_bit_of_a_redo_is_noticed() {
+pub fn every_bit_flip_in_a_redo_file_is_detected() {
     let log = log();
-    let (intact, state) = world(&log, &[2]);
+    let (intact, state) = populated_world(&log, &[2]);
     drop(state);
     for (damaged, recovered) in [(3, 2), (4, 3)] {
-        let path = file(&intact, &format!("redo-{damaged:020}"));
+        let path = newest_file(&intact, &format!("redo-{damaged:020}"));
         let bits = intact.disk.content(&path).unwrap().len() as u64 * 8;
         for bit in (0..bits).step_by(bit_step()) {
-            let (world, state) = world(&log, &[2]);
+            let (world, state) = populated_world(&log, &[2]);
             drop(state);
             world.disk.flip_bit(&path, bit);
 
             let (state, report) = world.open().unwrap();
             assert_eq!(report.applied, Some(log.marker(recovered)), "bit {bit}");
-            let found = match report.findings[..] {
+            let is_reported = match report.findings[..] {
                 [Finding::RedoDamaged { index, .. }] => index == damaged,
                 _ => false,
             };
-            assert!(found, "bit {bit}: {report:?}");
-            log.compare(&state);
+            assert!(is_reported, "bit {bit}: {report:?}");
+            log.assert_matches(&state);
 
             // The replayed entries are checkpointed again, and the damaged file doesn't interfere.
             log.replay(&state).unwrap();
-            state.checkpoint(&synced).unwrap();
+            state.checkpoint(&skip_log_sync).unwrap();
             drop(state);
             let (state, report) = world.open().unwrap();
             assert_eq!((report.applied, report.findings), (Some(log.marker(5)), vec![]));
-            log.compare(&state);
+            log.assert_matches(&state);
         }
     }
 }
@@ -194,13 +194,13 @@ pub fn every_flipped_bit_of_a_redo_is_noticed() {
 #[test]
 fn a_damaged_base_is_not_installed() {
     let log = log();
-    let (other, state) = world(&log, &[]);
+    let (other, state) = populated_world(&log, &[]);
     log.apply(&state, 5).unwrap();
-    state.checkpoint(&synced).unwrap();
+    state.checkpoint(&skip_log_sync).unwrap();
     let base = other.disk.content(&state.build_base().unwrap().unwrap().path).unwrap();
 
     // Try every bit flip, every truncation, and two kinds of trailing bytes.
-    let damages = (0..base.len() * 8)
+    let corrupt_copies = (0..base.len() * 8)
         .map(|bit| {
             let mut damaged = base.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
@@ -209,8 +209,8 @@ fn a_damaged_base_is_not_installed() {
         .chain((0..base.len()).map(|len| base[..len].to_vec()))
         .chain([[base.as_slice(), &[0]].concat(), [base.as_slice(), &base].concat()]);
 
-    let (world, state) = world(&log, &[2]);
-    for damaged in damages {
+    let (world, state) = populated_world(&log, &[2]);
+    for damaged in corrupt_copies {
         let file = state.incoming_path(5);
         super::model::receive(&world, &damaged, &file).unwrap();
         assert!(state.install(&file).is_err());
@@ -218,33 +218,33 @@ fn a_damaged_base_is_not_installed() {
     }
 
     // The failed installs have left the state usable.
-    log.compare(&state);
+    log.assert_matches(&state);
     log.apply(&state, 5).unwrap();
-    state.checkpoint(&synced).unwrap();
+    state.checkpoint(&skip_log_sync).unwrap();
     drop(state);
     let (state, report) = world.open().unwrap();
     assert_eq!((report.rebuilt, report.findings), (false, Vec::new()));
-    log.compare(&state);
+    log.assert_matches(&state);
 }
 
 #[test]
-fn a_base_that_is_not_ahead_is_refused() {
+fn received_base_that_is_not_newer_than_the_state_is_refused() {
     let log = log();
-    let (other, state) = world(&log, &[4]);
+    let (other, state) = populated_world(&log, &[4]);
     let base = other.disk.content(&state.base().unwrap().path).unwrap();
 
-    let (world, state) = world(&log, &[]);
+    let (world, state) = populated_world(&log, &[]);
     let file = state.incoming_path(4);
     super::model::receive(&world, &base, &file).unwrap();
-    let refused = state.install(&file);
-    assert!(matches!(refused, Err(StateError::NotNewer { base: 4, current: 4 })));
-    log.compare(&state);
+    let result = state.install(&file);
+    assert!(matches!(result, Err(StateError::NotNewer { base: 4, current: 4 })));
+    log.assert_matches(&state);
 }
 
 #[test]
 fn installed_base_without_a_fallback_triggers_a_new_base() {
     let log = log();
-    let (other, state) = world(&log, &[4]);
+    let (other, state) = populated_world(&log, &[4]);
     let base = other.disk.content(&state.base().unwrap().path).unwrap();
 
     let world = World::default();
@@ -257,7 +257,7 @@ fn installed_base_without_a_fallback_triggers_a_new_base() {
     // The installed file is the only copy of its rows, so the node asks for a second base file.
     log.apply(&state, 5).unwrap();
     assert!(state.wants_base());
-    state.checkpoint(&synced).unwrap();
+    state.checkpoint(&skip_log_sync).unwrap();
     drop(state);
 
     // The need for a new base survives a restart.
@@ -271,9 +271,9 @@ fn installed_base_without_a_fallback_triggers_a_new_base() {
     world.disk.flip_bit(&base_file(&world, 5), 999);
     let (state, report) = world.open().unwrap();
     assert_eq!(report.applied, Some(log.marker(5)));
-    log.compare(&state);
+    log.assert_matches(&state);
 }
 
 fn base_file(world: &World, base: u64) -> PathBuf {
-    file(world, &format!("base-{base:020}"))
+    newest_file(world, &format!("base-{base:020}"))
 }

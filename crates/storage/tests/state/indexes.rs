@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use jeton_core::tables::ReadTables as _;
 use jeton_storage::state::{OpenReport, State, StateError, StateOptions};
 
-use super::world::{DIR, Log, World, synced};
+use super::world::{DIR, Log, World, skip_log_sync};
 
 fn key(number: u8) -> Vec<u8> {
     vec![0x50, number]
@@ -31,7 +31,7 @@ fn open(world: &World) -> (State, OpenReport) {
 fn run_workload(state: &State, log: &Log) -> Result<(), StateError> {
     for index in 1..=4 {
         log.apply(state, index)?;
-        state.checkpoint(&synced)?;
+        state.checkpoint(&skip_log_sync)?;
         if matches!(index, 2 | 3) {
             state.build_base()?;
             assert!(state.base_needs_maintenance());
@@ -56,7 +56,7 @@ fn file_bits(world: &World, kind: &str) -> u64 {
 }
 
 #[test]
-pub fn a_start_uses_the_index_and_checks_the_base_later() {
+pub fn startup_uses_the_index_file_and_verifies_the_base_afterwards() {
     let log = log(1);
     let world = populated_world(&log);
     assert_eq!(world.files().iter().filter(|name| name.starts_with("index-")).count(), 1);
@@ -64,18 +64,18 @@ pub fn a_start_uses_the_index_and_checks_the_base_later() {
     // The report has no row count, which shows that the index file was used.
     let (state, report) = open(&world);
     assert_eq!(report, OpenReport { applied: Some(log.marker(4)), ..OpenReport::default() });
-    log.compare(&state);
+    log.assert_matches(&state);
 
     assert!(state.base_needs_maintenance());
     state.maintain_base().unwrap();
     assert!(!state.base_needs_maintenance());
 
     assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(4));
-    log.compare(&state);
+    log.assert_matches(&state);
 }
 
 #[test]
-pub fn a_power_cut_at_any_call_loses_at_most_the_index() {
+pub fn power_cut_at_any_disk_call_loses_at_most_the_index_file() {
     let log = log(1);
     for calls in 0.. {
         let world = World::default();
@@ -88,7 +88,7 @@ pub fn a_power_cut_at_any_call_loses_at_most_the_index() {
 
         let (state, report) = open(&world);
         assert!(state.checkpointed() >= durable && report.findings.is_empty(), "call {calls}");
-        log.compare(&state);
+        log.assert_matches(&state);
         if result.is_ok() {
             break;
         }
@@ -102,26 +102,26 @@ fn corrupt_or_mismatched_index_file_is_replaced() {
 
     // A row count shows that the whole base file was read. Maintenance then writes a new index
     // file.
-    let check = || {
+    let assert_index_is_rebuilt = || {
         let (state, report) = open(&world);
         assert_eq!((report.applied, report.rows), (Some(log.marker(4)), Some(38)));
-        log.compare(&state);
+        log.assert_matches(&state);
         state.maintain_base().unwrap();
     };
 
     for bit in (0..file_bits(&world, "index")).step_by(7) {
         world.disk.flip_bit(&path("index"), bit);
-        check();
+        assert_index_is_rebuilt();
     }
 
     // An intact index file of a different base file must be ignored, too.
     let foreign = populated_world(&self::log(2)).disk.content(&path("index")).unwrap();
     world.disk.damage(&path("index"), |content| *content = foreign.clone());
-    check();
+    assert_index_is_rebuilt();
 }
 
 #[test]
-fn base_corruption_found_at_run_time_is_repaired_at_next_start() {
+fn base_corruption_detected_at_run_time_is_repaired_at_next_start() {
     let log = log(1);
 
     // Each of these operations must detect corruption that the startup has missed.
@@ -132,21 +132,21 @@ fn base_corruption_found_at_run_time_is_repaired_at_next_start() {
         |state| state.remove_older_files().is_err(),
     ];
 
-    let mut found_later = 0;
+    let mut late_detections = 0;
     for bit in (0..file_bits(&populated_world(&log), "base")).step_by(13) {
         let world = populated_world(&log);
         world.disk.flip_bit(&path("base"), bit);
 
         let (mut state, mut report) = open(&world);
         if !report.rebuilt {
-            assert!(detectors[found_later % detectors.len()](&state), "bit {bit}");
-            found_later += 1;
+            assert!(detectors[late_detections % detectors.len()](&state), "bit {bit}");
+            late_detections += 1;
             (state, report) = open(&world);
         }
 
         assert_eq!((report.rebuilt, report.applied), (true, Some(log.marker(4))), "bit {bit}");
-        log.compare(&state);
+        log.assert_matches(&state);
     }
 
-    assert!(found_later > 30, "{found_later}");
+    assert!(late_detections > 30, "{late_detections}");
 }

@@ -16,7 +16,7 @@ use jeton_storage::state::{Checkpointer, Marker, OpenReport, State, StateEngine,
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::world::{Entry, synced};
+use super::world::{Entry, skip_log_sync};
 
 /// Environment variable with the child process's state directory.
 const DIR_ENV_VAR: &str = "JETON_STATE_CHILD";
@@ -53,8 +53,8 @@ impl History {
         for _ in 0..8 {
             let number = random.random_range(0..KEY_COUNT);
             // One key in twenty belongs to a pinned row (kind 0x10).
-            let first = if number.is_multiple_of(20) { 0x10_u8 } else { 0x50 };
-            let key = [[first].as_slice(), &number.to_be_bytes()].concat();
+            let kind = if number.is_multiple_of(20) { 0x10_u8 } else { 0x50 };
+            let key = [[kind].as_slice(), &number.to_be_bytes()].concat();
             let len = if random.random_ratio(1, 50) { 20_000 } else { 300 };
             let value = random.random_ratio(3, 4).then(|| {
                 let mut value = vec![0; random.random_range(0..len)];
@@ -93,7 +93,7 @@ impl History {
         changes.commit(self.marker());
     }
 
-    pub fn compare(&self, state: &State) {
+    pub fn assert_matches(&self, state: &State) {
         let view = state.view();
         if self.index > 0 {
             assert_eq!(view.marker(), Some(&self.marker()));
@@ -178,7 +178,7 @@ fn start(dir: &Path, install: Option<&Path>) -> Child {
 
 /// Waits until the child has printed `lines` lines that begin with `trigger`, and then kills it
 /// after `delay`. Returns the progress that the child has reported.
-fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> ChildProgress {
+fn run_and_kill(mut child: Child, trigger: &str, lines: u32, delay: Duration) -> ChildProgress {
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut progress = ChildProgress { base: 0, checkpoint: 0 };
     let mut seen = 0;
@@ -192,7 +192,7 @@ fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> Ch
             "checkpoint" => progress.checkpoint = std::mem::replace(&mut last_started, number),
             _ => {}
         }
-        event == word
+        event == trigger
     };
 
     while seen < lines {
@@ -220,22 +220,22 @@ fn rounds() -> u64 {
 fn a_killed_process_loses_nothing_that_was_durable() {
     let mut dir = tempfile::tempdir().unwrap();
     let mut interrupted = 0;
-    let mut last = 0;
-    let mut longest = 0;
+    let mut previous_applied = 0;
+    let mut highest_applied = 0;
 
     for round in 0..rounds() {
         if round % 6 == 5 {
             // Start over periodically, because each round recomputes the model from the first
             // entry.
             dir = tempfile::tempdir().unwrap();
-            last = 0;
+            previous_applied = 0;
         }
 
         let mut random = SmallRng::seed_from_u64(round);
-        let word = ["opened", "checkpoint", "building", "base"][random.random_range(0..4_usize)];
-        let lines = if word == "opened" { 1 } else { random.random_range(1..4) };
+        let trigger = ["opened", "checkpoint", "building", "base"][random.random_range(0..4_usize)];
+        let lines = if trigger == "opened" { 1 } else { random.random_range(1..4) };
         let delay = Duration::from_micros(random.random_range(0..20_000));
-        let progress = run_and_kill(start(dir.path(), None), word, lines, delay);
+        let progress = run_and_kill(start(dir.path(), None), trigger, lines, delay);
 
         // A leftover `.tmp` file shows that the kill interrupted the writing of a file.
         let files = RealDisk.list(dir.path()).unwrap();
@@ -244,15 +244,18 @@ fn a_killed_process_loses_nothing_that_was_durable() {
         let (state, report) = open(dir.path());
         let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
         assert_eq!(report.findings, [], "round {round}: {report:?}");
-        assert!(applied >= progress.base.max(progress.checkpoint).max(last), "{report:?}");
+        assert!(
+            applied >= progress.base.max(progress.checkpoint).max(previous_applied),
+            "{report:?}"
+        );
         assert!(state.base().is_none_or(|base| base.marker.index >= progress.base));
 
-        last = applied;
-        longest = applied.max(longest);
-        History::at_index(applied).compare(&state);
+        previous_applied = applied;
+        highest_applied = applied.max(highest_applied);
+        History::at_index(applied).assert_matches(&state);
     }
 
-    assert!(longest > 0 && interrupted > 0, "no kill interrupted a file write");
+    assert!(highest_applied > 0 && interrupted > 0, "no kill interrupted a file write");
 }
 
 #[test]
@@ -264,11 +267,11 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
     while history.index < 3_000 {
         history.apply_next(&state);
     }
-    state.checkpoint(&synced).unwrap();
+    state.checkpoint(&skip_log_sync).unwrap();
     let base = state.build_base().unwrap().unwrap();
 
-    let mut old = 0;
-    let mut new = 0;
+    let mut old_state_count = 0;
+    let mut new_state_count = 0;
     for round in 0..rounds() {
         // Prepare a node at index 10 that has received the snapshot.
         let dir = tempfile::tempdir().unwrap();
@@ -277,7 +280,7 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
         while history.index < 10 {
             history.apply_next(&state);
         }
-        state.checkpoint(&synced).unwrap();
+        state.checkpoint(&skip_log_sync).unwrap();
         let incoming: PathBuf = state.incoming_path(base.marker.index);
         drop(state);
         copy(&base.path, &incoming);
@@ -295,14 +298,17 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
         assert!(applied == 10 || applied >= base.marker.index, "round {round}: {report:?}");
 
         if applied == 10 {
-            old += 1
+            old_state_count += 1
         } else {
-            new += 1
+            new_state_count += 1
         }
-        History::at_index(applied).compare(&state);
+        History::at_index(applied).assert_matches(&state);
     }
 
-    assert!(old > 0 && new > 0, "killed before the switch {old} times, after it {new} times");
+    assert!(
+        old_state_count > 0 && new_state_count > 0,
+        "killed before the switch {old_state_count} times, after it {new_state_count} times"
+    );
 }
 
 /// Switches a directory between the sled and native engines until the process is killed. Prints a
@@ -334,7 +340,7 @@ fn conversion_to_and_from_sled_survives_a_kill() {
     while history.index < 50 {
         history.apply_next(&state);
     }
-    state.checkpoint(&synced).unwrap();
+    state.checkpoint(&skip_log_sync).unwrap();
     drop(state);
 
     let mut random = SmallRng::seed_from_u64(0);
@@ -353,7 +359,7 @@ fn conversion_to_and_from_sled_survives_a_kill() {
 
             let delay = Duration::from_micros(random.random_range(0..8_000));
             run_and_kill(child.unwrap(), "step", step, delay);
-            history.compare(&open_intact(dir.path(), engine));
+            history.assert_matches(&open_intact(dir.path(), engine));
         }
     }
 }

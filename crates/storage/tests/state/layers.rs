@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jeton_core::tables::{ReadTables, Tables};
 use proptest::prelude::*;
 
-use super::world::{Entry, Log, World, synced};
+use super::world::{Entry, Log, World, skip_log_sync};
 
 fn rows(found: Vec<(Bytes, Bytes)>) -> Vec<(Vec<u8>, Vec<u8>)> {
     found.into_iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
@@ -54,13 +54,13 @@ proptest! {
         // Put one entry into each layer: a checkpoint, the frozen overlay, and the active overlay.
         let first = log.push(in_rows);
         log.apply(&state, first).unwrap();
-        state.checkpoint(&synced).unwrap();
+        state.checkpoint(&skip_log_sync).unwrap();
 
         let second = log.push(frozen);
         log.apply(&state, second).unwrap();
         // A checkpoint that fails on its first write leaves its overlay frozen.
         world.disk.limit(Some(world.disk.used()));
-        prop_assert!(state.checkpoint(&synced).unwrap_err().is_disk_full());
+        prop_assert!(state.checkpoint(&skip_log_sync).unwrap_err().is_disk_full());
 
         let third = log.push(active);
         log.apply(&state, third).unwrap();
@@ -96,10 +96,10 @@ proptest! {
         }
 
         drop(changes);
-        log.compare(&state);
+        log.assert_matches(&state);
         world.disk.limit(None);
-        state.checkpoint(&synced).unwrap();
-        log.compare(&state);
+        state.checkpoint(&skip_log_sync).unwrap();
+        log.assert_matches(&state);
     }
 }
 
@@ -122,7 +122,7 @@ fn scan_skips_leading_removals_but_finds_new_rows_among_them() {
     let key = |number: u32| [b"\x60".as_slice(), &number.to_be_bytes()].concat();
     let index = log.push((0..2_000).map(|number| (key(number), Some(vec![1]))).collect());
     log.apply(&state, index).unwrap();
-    state.checkpoint(&synced).unwrap();
+    state.checkpoint(&skip_log_sync).unwrap();
 
     // Remove rows from the front, as a sweep does. The scans record that range as empty.
     for batch in 0..19 {
@@ -139,7 +139,7 @@ fn scan_skips_leading_removals_but_finds_new_rows_among_them() {
     let next = rows(state.view().scan(b"\x60", b"\x61", 3).unwrap());
     let expected = vec![(key(7), vec![2]), (key(1_500), vec![3]), (key(1_900), vec![1])];
     assert_eq!(next, expected);
-    log.compare(&state);
+    log.assert_matches(&state);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use jeton_storage::state::{OpenReport, State, StateEngine, StateError};
 use proptest::prelude::*;
 
-use super::world::{DIR, Entry, Log, World, synced};
+use super::world::{DIR, Entry, Log, World, skip_log_sync};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -76,7 +76,7 @@ impl Node {
                 self.log.apply(self.state(), index)?;
             }
             Step::Checkpoint => {
-                self.state().checkpoint(&synced)?;
+                self.state().checkpoint(&skip_log_sync)?;
             }
             Step::Base => {
                 if let Some(base) = self.state().build_base()? {
@@ -132,7 +132,7 @@ impl Node {
         let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
         assert!(applied >= self.purged, "at {applied}, purged {}: {report:?}", self.purged);
         assert_eq!(report.rows, Some(self.log.rows(applied).len() as u64));
-        self.log.compare(&state);
+        self.log.assert_matches(&state);
 
         self.log.replay(&state).unwrap();
         self.state = Some(state);
@@ -144,7 +144,7 @@ pub fn build_remote_base(log: &Log) -> Vec<u8> {
     let other = World::default();
     let (state, _) = other.open().unwrap();
     log.replay(&state).unwrap();
-    state.checkpoint(&synced).unwrap();
+    state.checkpoint(&skip_log_sync).unwrap();
     let base = state.build_base().unwrap().unwrap();
     other.state_disk().open(&base.path).unwrap().read_all().unwrap()
 }
@@ -219,12 +219,12 @@ fn check_history(world: World, steps: &[Step]) {
             node.state().maintain_base().unwrap();
             let is_sled = node.state().serving_engine() == StateEngine::Sled;
             assert_eq!(is_sled, node.world.sled_dir.is_some());
-            node.log.compare(node.state());
+            node.log.assert_matches(node.state());
         }
     }
 
     node.restart(0);
-    node.log.compare(node.state());
+    node.log.assert_matches(node.state());
     assert_eq!(node.state().marker().map_or(0, |m| m.index), node.log.last());
     assert!(node.world.files().iter().all(|name| !name.ends_with(".tmp")), "{DIR}");
 }

@@ -49,12 +49,12 @@ fn writers_block_until_a_checkpoint_frees_memory() {
     )
     .unwrap();
 
-    let largest = AtomicUsize::new(0);
+    let peak_bytes = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for index in 1..=ENTRIES {
                 log.apply(&state, index).unwrap();
-                largest.fetch_max(state.overlay_bytes(), Ordering::Relaxed);
+                peak_bytes.fetch_max(state.overlay_bytes(), Ordering::Relaxed);
             }
         });
 
@@ -78,9 +78,9 @@ fn writers_block_until_a_checkpoint_frees_memory() {
         }
     });
 
-    let largest = largest.into_inner();
-    assert!(largest <= OVERLAY_LIMIT + 2 * VALUE_BYTES, "the overlay grew to {largest}");
-    log.compare(&state);
+    let peak_bytes = peak_bytes.into_inner();
+    assert!(peak_bytes <= OVERLAY_LIMIT + 2 * VALUE_BYTES, "the overlay grew to {peak_bytes}");
+    log.assert_matches(&state);
 
     // Close the channels first, so that a blocked checkpoint can't hang the drop.
     drop(grant);
@@ -119,7 +119,7 @@ fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
         std::thread::yield_now();
     }
 
-    log.compare(&state);
+    log.assert_matches(&state);
 }
 
 #[test]
@@ -140,30 +140,30 @@ fn committed_entries_become_visible_on_a_full_disk() {
         world.disk.limit(None);
     });
 
-    log.compare(&state);
+    log.assert_matches(&state);
 }
 
 #[test]
 fn a_failed_checkpoint_releases_the_writer_with_an_error() {
     let (state, _) = World::default().open_with(options()).unwrap();
     let log = log(400);
-    let failing = Checkpointer::start(&state, Arc::new(|_| Err("no log".into()))).unwrap();
+    let checkpointer = Checkpointer::start(&state, Arc::new(|_| Err("no log".into()))).unwrap();
 
-    let stopped = (1..=400).find_map(|index| log.apply(&state, index).err());
-    let Some(StateError::Stopped(reason)) = stopped else { panic!("{stopped:?}") };
+    let error = (1..=400).find_map(|index| log.apply(&state, index).err());
+    let Some(StateError::Stopped(reason)) = error else { panic!("{error:?}") };
     assert!(reason.contains("no log"), "{reason}");
-    drop(failing);
+    drop(checkpointer);
 }
 
 #[test]
 fn a_panicking_checkpoint_releases_the_writer_with_an_error() {
     let (state, _) = World::default().open_with(options()).unwrap();
     let log = log(400);
-    let panicking = Checkpointer::start(&state, Arc::new(|_| panic!("on purpose"))).unwrap();
+    let checkpointer = Checkpointer::start(&state, Arc::new(|_| panic!("on purpose"))).unwrap();
 
-    let stopped = (1..=400).find_map(|index| log.apply(&state, index).err());
-    assert!(matches!(stopped, Some(StateError::Stopped(_))), "{stopped:?}");
-    drop(panicking);
+    let error = (1..=400).find_map(|index| log.apply(&state, index).err());
+    assert!(matches!(error, Some(StateError::Stopped(_))), "{error:?}");
+    drop(checkpointer);
 }
 
 #[test]
@@ -186,22 +186,22 @@ fn inline_checkpointer_runs_on_the_writer_thread() {
         assert!(state.overlay_bytes() < OVERLAY_LIMIT);
     }
     assert!(sync_count.load(Ordering::Relaxed) > 10);
-    log.compare(&state);
+    log.assert_matches(&state);
     drop(inline);
 
     // A full disk is tolerated until the overlay reaches its limit, and then reported.
     let (state, _) = World::default().open_with(options()).unwrap();
-    let full = World::default();
+    let full_world = World::default();
     drop(state);
-    let (state, _) = full.open_with(options()).unwrap();
-    full.disk.limit(Some(0));
+    let (state, _) = full_world.open_with(options()).unwrap();
+    full_world.disk.limit(Some(0));
     let _inline = Checkpointer::inline(&state, Arc::new(|_| Ok(())));
 
-    let refused = (1..=400).find_map(|index| log.apply(&state, index).err()).unwrap();
-    assert!(refused.is_disk_full());
+    let error = (1..=400).find_map(|index| log.apply(&state, index).err()).unwrap();
+    assert!(error.is_disk_full());
     assert!(state.overlay_bytes() >= OVERLAY_LIMIT);
 
-    full.disk.limit(None);
+    full_world.disk.limit(None);
     log.replay(&state).unwrap();
-    log.compare(&state);
+    log.assert_matches(&state);
 }

@@ -7,9 +7,9 @@ use jeton_core::tables::{ReadTables, Tables};
 use jeton_storage::disk::RealDisk;
 use jeton_storage::state::{BaseReader, Checkpointer, State, StateOptions};
 
-use super::world::{Log, synced};
+use super::world::{Log, skip_log_sync};
 
-const KEYS: u8 = 40;
+const KEY_COUNT: u8 = 40;
 const ENTRIES: u64 = 1_500;
 
 /// Returns a log in which every entry overwrites all rows with its own log index. Every third entry
@@ -17,7 +17,7 @@ const ENTRIES: u64 = 1_500;
 fn history() -> Log {
     let mut log = Log::default();
     for index in 1..=ENTRIES {
-        let entry = (0..KEYS).map(|number| {
+        let entry = (0..KEY_COUNT).map(|number| {
             let key = vec![if number % 4 == 0 { 0x10 } else { 0x50 }, number];
             let removed = index % 3 == 0 && number % 2 == 0;
             (key, (!removed).then(|| [&index.to_be_bytes(), [0; 100].as_slice()].concat()))
@@ -28,15 +28,15 @@ fn history() -> Log {
 }
 
 /// Asserts that all rows in a view come from the same log entry, and returns that entry's index.
-fn check(state: &State) -> u64 {
+fn assert_consistent_view(state: &State) -> u64 {
     let view = state.view();
     let index = view.marker().map_or(0, |marker| marker.index);
     let rows = view.scan(&[0], &[0xff], usize::MAX).unwrap();
 
     let expected = match index {
         0 => 0,
-        _ if index.is_multiple_of(3) => usize::from(KEYS) / 2,
-        _ => usize::from(KEYS),
+        _ if index.is_multiple_of(3) => usize::from(KEY_COUNT) / 2,
+        _ => usize::from(KEY_COUNT),
     };
     assert_eq!(rows.len(), expected, "at {index}");
 
@@ -48,13 +48,13 @@ fn check(state: &State) -> u64 {
 }
 
 #[test]
-fn readers_see_whole_entries_only() {
+fn readers_never_see_a_partly_applied_entry() {
     let dir = tempfile::tempdir().unwrap();
     let options = StateOptions { checkpoint_bytes: 4_000, ..StateOptions::default() };
     let (state, _) = State::open(Arc::new(RealDisk), dir.path(), options).unwrap();
     let log = history();
     let done = AtomicBool::new(false);
-    let seen = AtomicU64::new(0);
+    let observed_advances = AtomicU64::new(0);
 
     let checkpoints = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&checkpoints);
@@ -70,14 +70,14 @@ fn readers_see_whole_entries_only() {
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
-                let mut last = 0;
+                let mut last_index = 0;
                 while !done.load(Ordering::Acquire) {
-                    let index = check(&state);
-                    assert!(index >= last, "a later view has a lower log index");
-                    if index > last {
-                        seen.fetch_add(1, Ordering::Relaxed);
+                    let index = assert_consistent_view(&state);
+                    assert!(index >= last_index, "a later view has a lower log index");
+                    if index > last_index {
+                        observed_advances.fetch_add(1, Ordering::Relaxed);
                     }
-                    last = index;
+                    last_index = index;
                 }
             });
         }
@@ -94,7 +94,7 @@ fn readers_see_whole_entries_only() {
         }
 
         // Wait until the readers, the checkpointer and the base builder have all made progress.
-        while seen.load(Ordering::Relaxed) < 2
+        while observed_advances.load(Ordering::Relaxed) < 2
             || checkpoints.load(Ordering::Relaxed) < 3
             || state.base().is_none()
         {
@@ -108,8 +108,8 @@ fn readers_see_whole_entries_only() {
     let rows = BaseReader::verify(&RealDisk, &base.path).unwrap();
     assert_eq!(rows, log.rows(base.marker.index).len() as u64);
 
-    state.checkpoint(&synced).unwrap();
-    assert_eq!(check(&state), ENTRIES);
+    state.checkpoint(&skip_log_sync).unwrap();
+    assert_eq!(assert_consistent_view(&state), ENTRIES);
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl Log {
     }
 
     /// Asserts that the state's marker and rows match the model at the state's log index.
-    pub fn compare(&self, state: &State) {
+    pub fn assert_matches(&self, state: &State) {
         let view = state.view();
         let index = view.marker().map_or(0, |marker| marker.index);
         if index > 0 {
@@ -100,7 +100,7 @@ impl Log {
 }
 
 /// A checkpoint callback that reports the log as already fsynced.
-pub fn synced(_: u64) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+pub fn skip_log_sync(_: u64) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     Ok(())
 }
 
@@ -109,7 +109,7 @@ thread_local! {
 }
 
 /// Runs `test` with state encryption enabled.
-pub fn encrypted(test: fn()) {
+pub fn run_encrypted(test: fn()) {
     KEYRING.set(Some(Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]))));
     test();
     KEYRING.set(None);

@@ -28,9 +28,11 @@ pub(crate) fn id(issuer: &X509Name<'_>, serial: &[u8]) -> Vec<u8> {
 impl RevokedCertificates {
     /// Parses all CRLs in `text`, the content of the CA file at `path`.
     pub(crate) fn read(path: &Path, text: &[u8]) -> Result<Self, TlsError> {
-        let content_error = |why: String| TlsError::Content {
+        let content_error = |reason: String| TlsError::Content {
             path: path.to_owned(),
-            problem: format!("contains a list of revoked certificates that can't be read: {why}"),
+            problem: format!(
+                "contains a list of revoked certificates that can't be read: {reason}"
+            ),
         };
 
         let mut revoked = BTreeSet::new();

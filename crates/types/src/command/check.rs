@@ -42,13 +42,13 @@ impl Violation {
     pub fn is_too_large(&self) -> bool {
         // A size violation reads like "has 300 bytes: the limit is 256".
         let units = ["bytes", "entries", "keys"];
-        self.description.split_once(": ").is_some_and(|(has, rest)| {
-            let names_limit = ["the limit is ", "give 1 to ", "send 1 to "]
+        self.description.split_once(": ").is_some_and(|(actual, advice)| {
+            let mentions_limit = ["the limit is ", "give 1 to ", "send 1 to "]
                 .iter()
-                .any(|prefix| rest.starts_with(prefix));
-            names_limit
-                && !has.starts_with("has 0 ")
-                && has.split(' ').any(|word| units.contains(&word))
+                .any(|prefix| advice.starts_with(prefix));
+            mentions_limit
+                && !actual.starts_with("has 0 ")
+                && actual.split(' ').any(|word| units.contains(&word))
         })
     }
 }
@@ -418,8 +418,8 @@ impl PutRecord {
             check_range("idle_ms", idle, DurationMs::from_secs(1), limits::RECORD_LIFETIME_MAX)?;
         }
 
-        let endless = self.lifetime.is_none() && self.ends_at.is_none();
-        if endless && !self.roots.is_empty() {
+        let never_expires = self.lifetime.is_none() && self.ends_at.is_none();
+        if never_expires && !self.roots.is_empty() {
             let problem = "is missing: a record with roots must end, within 400 days";
             return Err(Violation::new("lifetime_ms", problem));
         }

@@ -116,12 +116,13 @@ impl Operation {
 
             Self::Transact(transact) => {
                 let strongest = transact.parts().map(Part::ending).max().unwrap_or(Nothing);
-                let refreshes = transact.parts().any(|part| matches!(part, Part::Rotate(_)));
+                let has_rotation = transact.parts().any(|part| matches!(part, Part::Rotate(_)));
 
                 // A transaction takes the class of its strongest part, but at most `Removal`. A
                 // deletion next to a rotation only removes the access token that the refresh
                 // replaces, so it counts as `Overwrite`.
-                let ceiling = if refreshes && strongest < Revocation { Overwrite } else { Removal };
+                let ceiling =
+                    if has_rotation && strongest < Revocation { Overwrite } else { Removal };
                 (strongest.min(ceiling), ByReply)
             }
 
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_touch_may_revoke_only_if_it_saves_new_data() {
+    fn session_touch_counts_as_possibly_revoking_only_if_it_changes_data() {
         assert!(Operation::from(touch(Some(Bytes::new()))).may_revoke());
         assert!(!Operation::from(touch(None)).may_revoke());
     }

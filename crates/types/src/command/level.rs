@@ -175,7 +175,7 @@ impl Level {
 
 impl Operation {
     /// Returns the lowest level that supports this operation. Newer fields may need a higher level:
-    /// see `jeton_core::codec::Needs`.
+    /// see `jeton_core::codec::CommandRequirements`.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {

@@ -314,8 +314,8 @@ mod tests {
             let argv: Vec<Bytes> =
                 line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
             let name = line.split(' ').next().unwrap().to_lowercase();
-            let found = RedisCommandSpec::find(&name).unwrap().names(&argv);
-            found.map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
+            let keys = RedisCommandSpec::find(&name).unwrap().names(&argv);
+            keys.map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
         };
 
         assert_eq!(names("GET a"), ["a"]);

@@ -147,7 +147,7 @@ const THEN: &str = "then";
 const OTHERWISE: &str = "otherwise";
 
 fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
-    let mut rotated = BTreeSet::new();
+    let mut rotated_families = BTreeSet::new();
     // Index keys that earlier operations used: `true` for a put, `false` for a deletion.
     let mut used_index_keys: BTreeMap<(&RecordKind, KeyDigest), bool> = BTreeMap::new();
 
@@ -155,7 +155,7 @@ fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
         match part {
             Part::Rotate(command) => {
                 if let Presented::Native(token) = &command.token
-                    && !rotated.insert(token.family)
+                    && !rotated_families.insert(token.family)
                 {
                     return Err(part.branch_violation(branch, part_index, "token", ROTATED_TWICE));
                 }

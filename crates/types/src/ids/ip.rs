@@ -46,7 +46,7 @@ impl IpRange {
     pub fn contains(&self, address: &str) -> bool {
         let address = address.split_once('%').map_or(address, |(address, _zone)| address);
         let Ok(address) = address.parse::<IpAddr>() else { return false };
-        first_address(address.to_canonical(), self.prefix) == self.network
+        network_address(address.to_canonical(), self.prefix) == self.network
     }
 }
 
@@ -59,7 +59,7 @@ fn left_aligned_bits(address: IpAddr) -> (u8, u128) {
 }
 
 /// Returns the network address of `address` for this prefix length.
-fn first_address(address: IpAddr, prefix: u8) -> IpAddr {
+fn network_address(address: IpAddr, prefix: u8) -> IpAddr {
     let bits =
         left_aligned_bits(address).1 & u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
     match address {
@@ -91,7 +91,7 @@ impl FromStr for IpRange {
             return Err(IpRangeError::Prefix { max });
         }
 
-        let network = first_address(parsed, prefix);
+        let network = network_address(parsed, prefix);
         let mut meant = Self { network, prefix };
         if network != parsed {
             return Err(IpRangeError::Ambiguous { meant });

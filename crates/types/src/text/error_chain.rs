@@ -25,7 +25,7 @@ mod tests {
     struct Failure(&'static str, #[source] Option<Box<Failure>>);
 
     #[test]
-    fn each_cause_is_named_once() {
+    fn error_chain_does_not_repeat_a_cause() {
         let disk = Failure("no space left", None);
         let file = Failure("cannot write a: no space left", Some(Box::new(disk)));
         let top = Failure("not saved", Some(Box::new(file)));

@@ -38,12 +38,12 @@ fn token_mac(
     let generation = generation.0.to_be_bytes();
     // Identifiers have at most 256 bytes, so the length fits into a `u16`.
     let len = (tenant.len() as u16).to_be_bytes();
-    Mac(first_bytes(&finish(key, &[DOMAIN, &len, tenant, &family.0, &generation, &digest.0])))
+    Mac(first_bytes(&finish_hmac(key, &[DOMAIN, &len, tenant, &family.0, &generation, &digest.0])))
 }
 
 /// Computes the HMAC-SHA256 of the concatenated parts.
 pub fn hmac(key: &KeyMaterial, parts: &[&[u8]]) -> [u8; 32] {
-    finish(new_hmac(key), parts)
+    finish_hmac(new_hmac(key), parts)
 }
 
 /// Returns an HMAC state that is initialized with `key`.
@@ -51,7 +51,7 @@ fn new_hmac(key: &KeyMaterial) -> Hmac<Sha256> {
     Hmac::new_from_slice(&key.0).expect("HMAC takes keys of any length")
 }
 
-fn finish(mut hmac: Hmac<Sha256>, parts: &[&[u8]]) -> [u8; 32] {
+fn finish_hmac(mut hmac: Hmac<Sha256>, parts: &[&[u8]]) -> [u8; 32] {
     parts.iter().for_each(|part| hmac.update(part));
     hmac.finalize().into_bytes().into()
 }
@@ -87,7 +87,7 @@ impl TenantKeys {
     #[must_use]
     pub fn pepper(&self) -> Option<[u8; 32]> {
         let (_, key) = self.keys.first()?;
-        Some(finish(key.clone(), &[b"jeton/mint/1"]))
+        Some(finish_hmac(key.clone(), &[b"jeton/mint/1"]))
     }
 
     /// Verifies the token's `mac` in constant time. Returns `false` if the tenant has no such key.

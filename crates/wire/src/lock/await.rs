@@ -9,7 +9,7 @@ use crate::answer::ReadOutcome;
 use crate::check::Violation;
 use crate::decode::Consistency;
 use crate::encode;
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::await_response::Outcome;
 use crate::query::{FlightQuery, Query};
@@ -39,7 +39,7 @@ pub(crate) fn decode_request(request: v1::AwaitRequest) -> Result<Query, Violati
         return Err(Violation::new("wait_ms", problem));
     }
 
-    let lock = read("lock", request.lock)?;
+    let lock = decode_field("lock", request.lock)?;
     let after = Fence(request.after_fence);
     Ok(Query::Flight(FlightQuery { lock, after, wait }))
 }
@@ -61,7 +61,7 @@ response_decoder!(
     /// Decodes the result of the flight, or the holder that is still computing it.
     (r: AwaitResponse, read) -> ReadOutcome<Flight> {
         Outcome::Landed(pb) => Flight::Landed { fence: Fence(pb.fence), sealed: pb.sealed_result },
-        Outcome::Flying(pb) => Flight::Flying(read("flying", pb)?),
+        Outcome::Flying(pb) => Flight::Flying(decode_field("flying", pb)?),
         Outcome::Grounded(_) => Flight::Grounded,
     }
 );

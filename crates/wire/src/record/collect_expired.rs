@@ -40,10 +40,10 @@ pub fn encode_request(header: Header<'_>, collect: &CollectExpired) -> v1::Colle
     v1::CollectExpiredRequest { tenant, request, ..collect.to_wire() }
 }
 
-pub(crate) fn decode_request(mut r: v1::CollectExpiredRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(mut request: v1::CollectExpiredRequest) -> Result<Write, Violation> {
     let max = limits::COLLECT_ROWS_MAX;
-    match r.records_max {
-        0 => r.records_max = max,
+    match request.records_max {
+        0 => request.records_max = max,
         requested if requested > max => {
             let problem = format!("is {requested}: the limit is {max}; call again for more");
             return Err(Violation::new("records_max", problem));
@@ -51,7 +51,7 @@ pub(crate) fn decode_request(mut r: v1::CollectExpiredRequest) -> Result<Write, 
         _ => {}
     }
 
-    Ok(Write::new(Operation::CollectExpired(CollectExpired::from_wire(r)?), None))
+    Ok(Write::new(Operation::CollectExpired(CollectExpired::from_wire(request)?), None))
 }
 
 pub(crate) fn encode_response(
@@ -66,6 +66,10 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(r: v1::CollectExpiredResponse) -> Result<Answer, Violation> {
-    decode_write_outcome(r.position, r.refusal, Collected { count: r.count, more: r.more })
+pub fn decode_response(response: v1::CollectExpiredResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(
+        response.position,
+        response.refusal,
+        Collected { count: response.count, more: response.more },
+    )
 }

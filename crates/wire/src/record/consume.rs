@@ -6,7 +6,7 @@ use jeton_types::reply::{ConsumedRecord, Done};
 use crate::check::{self, Violation};
 use crate::decode::Write;
 use crate::encode::Header;
-use crate::field::{Wire as _, message, read};
+use crate::field::{Wire as _, decode_field, message};
 use crate::pb::v1;
 use crate::pb::v1::consume_response::Outcome;
 use crate::response::response;
@@ -31,9 +31,9 @@ pub fn encode_request(header: Header<'_>, consume: &Consume) -> v1::ConsumeReque
     }
 }
 
-pub(crate) fn decode_request(r: v1::ConsumeRequest) -> Result<Write, Violation> {
-    let mut consume: Consume = read("record", check::required("record", r.record)?)?;
-    consume.family = read("family_id", r.family_id)?;
+pub(crate) fn decode_request(request: v1::ConsumeRequest) -> Result<Write, Violation> {
+    let mut consume: Consume = decode_field("record", check::required("record", request.record)?)?;
+    consume.family = decode_field("family_id", request.family_id)?;
     Ok(Write::new(consume, None))
 }
 

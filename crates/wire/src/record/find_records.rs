@@ -9,7 +9,7 @@ use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::Violation;
 use crate::decode::{Consistency, page_size};
 use crate::encode;
-use crate::field::{Wire, read};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::find_records_response::Outcome;
 use crate::query::{Query, RecordPageQuery};
@@ -37,18 +37,18 @@ pub fn encode_request(
     }
 }
 
-pub(crate) fn decode_request(r: v1::FindRecordsRequest) -> Result<Query, Violation> {
-    let records_max = page_size(r.page_size)?;
-    let after = match r.page_token.as_str() {
+pub(crate) fn decode_request(request: v1::FindRecordsRequest) -> Result<Query, Violation> {
+    let records_max = page_size(request.page_size)?;
+    let after = match request.page_token.as_str() {
         "" => None,
         text => Some(hex::decode_array(text).map(KeyDigest).ok_or_else(|| {
             Violation::new("page_token", "is invalid: send the last page's next_page_token")
         })?),
     };
 
-    let kind = read("kind", r.kind)?;
-    let index = read("index_key", r.index_key)?;
-    let include_suspended = r.include_suspended;
+    let kind = decode_field("kind", request.kind)?;
+    let index = decode_field("index_key", request.index_key)?;
+    let include_suspended = request.include_suspended;
     Ok(Query::Records(RecordPageQuery { kind, index, after, records_max, include_suspended }))
 }
 

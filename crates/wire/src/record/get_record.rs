@@ -10,7 +10,7 @@ use crate::answer::ReadOutcome;
 use crate::check::Violation;
 use crate::decode::Consistency;
 use crate::encode;
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_record_response::Outcome;
 use crate::query::Query;
@@ -40,18 +40,18 @@ pub fn encode_request(
     }
 }
 
-pub(crate) fn decode_request(r: v1::GetRecordRequest) -> Result<Query, Violation> {
-    let kind = read("kind", r.kind)?;
-    let by = match (r.key.is_empty(), r.index_key.is_empty()) {
-        (_, true) => RecordName::Key(read("key", r.key)?),
-        (true, false) => RecordName::Index(read("index_key", r.index_key)?),
+pub(crate) fn decode_request(request: v1::GetRecordRequest) -> Result<Query, Violation> {
+    let kind = decode_field("kind", request.kind)?;
+    let by = match (request.key.is_empty(), request.index_key.is_empty()) {
+        (_, true) => RecordName::Key(decode_field("key", request.key)?),
+        (true, false) => RecordName::Index(decode_field("index_key", request.index_key)?),
         (false, false) => {
             let problem = "is set together with key: send one of them";
             return Err(Violation::new("index_key", problem));
         }
     };
 
-    Ok(Query::Record { kind, by, include_suspended: r.include_suspended })
+    Ok(Query::Record { kind, by, include_suspended: request.include_suspended })
 }
 
 /// Builds the response.

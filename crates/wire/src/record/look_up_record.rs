@@ -5,7 +5,7 @@ use jeton_types::command::{LookUpRecord, RecordName};
 use jeton_types::reply::{Done, RecordView};
 
 use crate::check::Violation;
-use crate::field::{Wire, read};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1::look_up_record_request::By;
 use crate::pb::v1::look_up_record_response::Outcome;
 use crate::request::request;
@@ -24,8 +24,8 @@ impl Wire<Option<By>> for RecordName {
     fn from_wire(pb: Option<By>) -> Result<Self, Violation> {
         // The leading `/` keeps the name of the `oneof` out of the field path: see `prefix_path`.
         match pb {
-            Some(By::Key(key)) => read("/key", key).map(Self::Key),
-            Some(By::IndexKey(key)) => read("/index_key", key).map(Self::Index),
+            Some(By::Key(key)) => decode_field("/key", key).map(Self::Key),
+            Some(By::IndexKey(key)) => decode_field("/index_key", key).map(Self::Index),
             None => Err(Violation::new("/key", "is missing: name a key or an index_key")),
         }
     }

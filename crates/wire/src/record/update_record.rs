@@ -5,7 +5,7 @@ use jeton_types::ids::KeyDigest;
 use jeton_types::reply::Done;
 
 use crate::check::Violation;
-use crate::field::{Wire, read};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::request::request;
 use crate::response::response;
@@ -29,7 +29,7 @@ impl Wire<v1::IndexKeys> for Vec<KeyDigest> {
     }
 
     fn from_wire(pb: v1::IndexKeys) -> Result<Self, Violation> {
-        read("keys", pb.keys)
+        decode_field("keys", pb.keys)
     }
 }
 

@@ -3,7 +3,7 @@
 use jeton_types::reply::RecordView;
 
 use crate::check::Violation;
-use crate::field::{message, read};
+use crate::field::{decode_field, message};
 use crate::pb::v1;
 
 message!(RecordView = Record {
@@ -24,5 +24,5 @@ message!(RecordView = Record {
 } without { to_renew });
 
 pub(super) fn decode(pb: v1::Record) -> Result<RecordView, Violation> {
-    read("record", pb)
+    decode_field("record", pb)
 }

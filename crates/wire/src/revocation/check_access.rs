@@ -8,7 +8,7 @@ use jeton_types::limits;
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire, choice, message, read, unknown_enum_value};
+use crate::field::{Wire, choice, decode_field, message, unknown_enum_value};
 use crate::pb::v1;
 use crate::query::Query;
 use crate::{encode, refusal};
@@ -52,19 +52,20 @@ choice!(
     unknown_enum_value
 );
 
-pub(crate) fn decode_request(r: v1::CheckAccessRequest) -> Result<Query, Violation> {
-    if r.tokens.is_empty() || r.tokens.len() > limits::ACCESS_CHECKS_MAX {
-        let len = r.tokens.len();
+pub(crate) fn decode_request(request: v1::CheckAccessRequest) -> Result<Query, Violation> {
+    if request.tokens.is_empty() || request.tokens.len() > limits::ACCESS_CHECKS_MAX {
+        let len = request.tokens.len();
         let max = limits::ACCESS_CHECKS_MAX;
         return Err(Violation::new("tokens", format!("has {len} entries: send 1 to {max}")));
     }
 
-    let tokens = r.tokens.into_iter().enumerate().map(|(index, token)| decode_claims(index, token));
+    let tokens =
+        request.tokens.into_iter().enumerate().map(|(index, token)| decode_claims(index, token));
     tokens.collect::<Result<_, _>>().map(Query::Access)
 }
 
-fn decode_claims(index: usize, r: v1::AccessClaims) -> Result<AccessClaims, Violation> {
-    let claims: AccessClaims = read(&format!("tokens[{index}]"), r)?;
+fn decode_claims(index: usize, pb: v1::AccessClaims) -> Result<AccessClaims, Violation> {
+    let claims: AccessClaims = decode_field(&format!("tokens[{index}]"), pb)?;
     if claims.jti.is_some() && claims.client.is_none() {
         let problem = "is empty: send the client that the jti was issued to";
         return Err(Violation::new(&format!("tokens[{index}].client"), problem));
@@ -97,12 +98,14 @@ fn encode_access(access: Access) -> v1::Access {
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(r: v1::CheckAccessResponse) -> Result<ReadOutcome<Vec<Access>>, Violation> {
-    let outcome = match r.refusal {
+pub fn decode_response(
+    response: v1::CheckAccessResponse,
+) -> Result<ReadOutcome<Vec<Access>>, Violation> {
+    let outcome = match response.refusal {
         Some(pb) => Err(refusal::decode(pb)?),
-        None => Ok(r.answers.into_iter().map(decode_access).collect::<Result<_, _>>()?),
+        None => Ok(response.answers.into_iter().map(decode_access).collect::<Result<_, _>>()?),
     };
-    ReadOutcome::new(r.read, outcome)
+    ReadOutcome::new(response.read, outcome)
 }
 
 fn decode_access(pb: v1::Access) -> Result<Access, Violation> {
@@ -115,11 +118,11 @@ fn decode_access(pb: v1::Access) -> Result<Access, Violation> {
         Verdict::Denied(denied) => denied,
     };
 
-    let basis = read("answers.denied.basis", denied.basis)?;
+    let basis = decode_field("answers.denied.basis", denied.basis)?;
     let revoked = check::required("answers.denied.revoked", denied.revoked)?;
     Ok(Access::Denied(Denied {
         basis,
-        cause: read("answers.denied.revoked.cause", revoked.cause)?,
+        cause: decode_field("answers.denied.revoked.cause", revoked.cause)?,
         position: Position(revoked.position),
         at: UnixMs(revoked.at_unix_ms),
     }))

@@ -6,7 +6,7 @@ use jeton_types::reply::{RevocationView, SweepProgress};
 use super::{decode_spared, encode_criteria, encode_except};
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
-use crate::field::{Wire, message, read};
+use crate::field::{Wire, decode_field, message};
 use crate::pb::v1;
 use crate::pb::v1::get_revocation_response::Outcome;
 use crate::query::Query;
@@ -55,7 +55,7 @@ fn decode_view(pb: v1::Revocation) -> Result<RevocationView, Violation> {
         at: UnixMs(pb.at_unix_ms),
         matching: Wire::from_wire(check::required("criteria", pb.criteria)?)?,
         kept: decode_spared(&pb.kept_family_ids, &pb.kept_sessions)?,
-        reason: read("reason", pb.reason)?,
+        reason: decode_field("reason", pb.reason)?,
         sweep: Wire::from_wire(pb.sweep)?,
     })
 }

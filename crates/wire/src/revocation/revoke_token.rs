@@ -7,7 +7,7 @@ use crate::answer::Revocation;
 use crate::check::Violation;
 use crate::decode::{Write, presented};
 use crate::encode::Header;
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::revoke_token_response::Outcome;
 use crate::response::response;
@@ -23,9 +23,9 @@ pub fn encode_request(header: Header<'_>, revoke: &RevokeToken) -> v1::RevokeTok
     }
 }
 
-pub(crate) fn decode_request(r: v1::RevokeTokenRequest) -> Result<Write, Violation> {
-    let (token, mac) = presented(r.token)?;
-    let client = read("client", r.client)?;
+pub(crate) fn decode_request(request: v1::RevokeTokenRequest) -> Result<Write, Violation> {
+    let (token, mac) = presented(request.token)?;
+    let client = decode_field("client", request.client)?;
     Ok(Write::new(Operation::RevokeToken(RevokeToken { token, client }), mac))
 }
 

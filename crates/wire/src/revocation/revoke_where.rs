@@ -10,7 +10,7 @@ use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::{self, Violation};
 use crate::decode::{CheckedRequest, Consistency, Read, Write, name};
 use crate::encode::Header;
-use crate::field::{Wire as _, message, read};
+use crate::field::{Wire as _, decode_field, message};
 use crate::pb::v1;
 use crate::query::Query;
 use crate::reply::reply_mismatch;
@@ -71,29 +71,31 @@ pub fn encode_dry_run(tenant: &TenantId, revoke: &RevokeWhere) -> v1::RevokeWher
     v1::RevokeWhereRequest { tenant: tenant.to_wire(), dry_run: true, ..encode_selection(revoke) }
 }
 
-pub(crate) fn decode_request(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violation> {
-    let tenant = check::tenant(&r.tenant)?;
+pub(crate) fn decode_request(pb: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violation> {
+    let tenant = check::tenant(&pb.tenant)?;
     // A dry run is a read, so it has no request id.
-    let request = if r.dry_run { None } else { Some(name(r.request.clone())?) };
-    let reason = read("reason", r.reason.clone())?;
-    let except = decode_except(&r.except_family_ids, &r.except_sessions, "except_family_ids")?;
-    let whole_tenant = r.whole_tenant;
-    let all_users = r.all_users;
+    let request_name = if pb.dry_run { None } else { Some(name(pb.request.clone())?) };
+    let reason = decode_field("reason", pb.reason.clone())?;
+    let except = decode_except(&pb.except_family_ids, &pb.except_sessions, "except_family_ids")?;
+    let whole_tenant = pb.whole_tenant;
+    let all_users = pb.all_users;
 
     // Revoking a grant is a separate command, which allows no other criteria or options.
-    let grant: Option<GrantId> = read("grant", r.grant.clone())?;
+    let grant: Option<GrantId> = decode_field("grant", pb.grant.clone())?;
     if let Some(grant) = grant {
         let grant_only = v1::RevokeWhereRequest {
-            tenant: r.tenant.clone(),
-            request: r.request.clone(),
-            reason: r.reason.clone(),
-            grant: r.grant.clone(),
+            tenant: pb.tenant.clone(),
+            request: pb.request.clone(),
+            reason: pb.reason.clone(),
+            grant: pb.grant.clone(),
             ..v1::RevokeWhereRequest::default()
         };
-        return match request {
-            Some(request) if r == grant_only => {
+        return match request_name {
+            Some(request_name) if pb == grant_only => {
                 let revoke = Operation::RevokeGrant(RevokeGrant { grant, reason });
-                Ok(CheckedRequest::Write(Write::new(revoke, None).with_header(tenant, request)))
+                Ok(CheckedRequest::Write(
+                    Write::new(revoke, None).with_header(tenant, request_name),
+                ))
             }
             _ => {
                 let problem = "can't be combined with other criteria, exceptions or a dry run";
@@ -103,7 +105,7 @@ pub(crate) fn decode_request(r: v1::RevokeWhereRequest) -> Result<CheckedRequest
     }
 
     // The request must have exactly one of these: criteria, `whole_tenant` or `all_users`.
-    let matching = Criteria::from_wire(r)?;
+    let matching = Criteria::from_wire(pb)?;
     match (matching.names_any(), whole_tenant) {
         (true, _) | (_, true) if all_users => {
             let problem = "can't be combined with criteria or with whole_tenant";
@@ -126,10 +128,10 @@ pub(crate) fn decode_request(r: v1::RevokeWhereRequest) -> Result<CheckedRequest
     }
 
     let revoke = Box::new(RevokeWhere { matching, except, reason, all_users });
-    Ok(match request {
-        Some(request) => {
+    Ok(match request_name {
+        Some(request_name) => {
             let revoke = Operation::RevokeWhere(revoke);
-            CheckedRequest::Write(Write::new(revoke, None).with_header(tenant, request))
+            CheckedRequest::Write(Write::new(revoke, None).with_header(tenant, request_name))
         }
         None => {
             // `operation::decode` checks the limits only for writes, so check the dry run here.
@@ -191,12 +193,12 @@ message!(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(r: v1::RevokeWhereResponse) -> Result<Answer, Violation> {
-    let kept = decode_spared(&r.kept_family_ids, &r.kept_sessions)?;
-    let revoked = RevokedWhere { predicate: r.predicate, kept };
+pub fn decode_response(response: v1::RevokeWhereResponse) -> Result<Answer, Violation> {
+    let kept = decode_spared(&response.kept_family_ids, &response.kept_sessions)?;
+    let revoked = RevokedWhere { predicate: response.predicate, kept };
     decode_write_outcome(
-        r.position,
-        r.refusal,
-        RevokeWhereResult { revoked, matched: read("matched", r.matched)? },
+        response.position,
+        response.refusal,
+        RevokeWhereResult { revoked, matched: decode_field("matched", response.matched)? },
     )
 }

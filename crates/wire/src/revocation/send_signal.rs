@@ -8,7 +8,7 @@ use jeton_types::signal;
 use crate::check::Violation;
 use crate::decode::Write;
 use crate::encode::Header;
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::response::response;
 
@@ -24,13 +24,13 @@ pub fn encode_request(header: Header<'_>, command: &Signal) -> v1::SendSignalReq
     }
 }
 
-pub(crate) fn decode_request(r: v1::SendSignalRequest) -> Result<Write, Violation> {
-    let subject: SubjectId = read("subject", r.subject)?;
-    let event = signal::event_type(&r.event).ok_or_else(|| {
+pub(crate) fn decode_request(request: v1::SendSignalRequest) -> Result<Write, Violation> {
+    let subject: SubjectId = decode_field("subject", request.subject)?;
+    let event = signal::event_type(&request.event).ok_or_else(|| {
         let problem = format!("can't be sent: write one of {}", signal::short_names());
         Violation::new("event", problem)
     })?;
-    let details = if r.details.trim().is_empty() { "{}" } else { &r.details }.into();
+    let details = if request.details.trim().is_empty() { "{}" } else { &request.details }.into();
     let signal = Signal { subject: Some(subject), stream: None, event, details };
     Ok(Write::new(Operation::SendSignal(Box::new(signal)), None))
 }

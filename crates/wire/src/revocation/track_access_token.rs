@@ -8,7 +8,7 @@ use jeton_types::reply::Done;
 use crate::check::{self, Violation};
 use crate::decode::Write;
 use crate::encode::Header;
-use crate::field::{Wire as _, message, read};
+use crate::field::{Wire as _, decode_field, message};
 use crate::pb::v1;
 use crate::pb::v1::track_access_token_response::Outcome;
 use crate::response::response;
@@ -24,8 +24,8 @@ pub fn encode_request(header: Header<'_>, track: &TrackAccessToken) -> v1::Track
     }
 }
 
-pub(crate) fn decode_request(r: v1::TrackAccessTokenRequest) -> Result<Write, Violation> {
-    let claims: AccessClaims = read("claims", check::required("claims", r.claims)?)?;
+pub(crate) fn decode_request(request: v1::TrackAccessTokenRequest) -> Result<Write, Violation> {
+    let claims: AccessClaims = decode_field("claims", check::required("claims", request.claims)?)?;
     if claims.jti.is_some() && claims.client.is_none() && claims.family.is_none() {
         let problem = "is empty: send the client that the jti was issued to, or the token's family";
         return Err(Violation::new("claims.client", problem));
@@ -40,7 +40,7 @@ pub(crate) fn decode_request(r: v1::TrackAccessTokenRequest) -> Result<Write, Vi
         return Err(Violation::new("claims", problem));
     }
 
-    let expires_at = read("expires_at_unix_ms", r.expires_at_unix_ms)?;
+    let expires_at = decode_field("expires_at_unix_ms", request.expires_at_unix_ms)?;
     let track = Operation::TrackAccessToken(Box::new(TrackAccessToken { claims, expires_at }));
     Ok(Write::new(track, None))
 }

@@ -51,7 +51,7 @@ impl Limits {
         R: Message,
         A: Future<Output = Result<Response<R>, Status>> + Send,
     {
-        let method = |request: Request<Bytes>| -> ResponseFuture<Bytes> {
+        let bytes_handler = |request: Request<Bytes>| -> ResponseFuture<Bytes> {
             Box::pin(async move {
                 let (metadata, extensions, bytes) = request.into_parts();
                 let message = decode_message(bytes)?;
@@ -59,7 +59,7 @@ impl Limits {
                 Ok(response.map(|message| message.encode_to_vec().into()))
             })
         };
-        self.unary_bytes(request, Box::new(method))
+        self.unary_bytes(request, Box::new(bytes_handler))
     }
 
     /// Serves a server-streaming call.

@@ -7,7 +7,7 @@ use jeton_types::reply::Done;
 use super::{decode_clients, encode_page_token};
 use crate::Failure;
 use crate::answer::{Revocation, WriteOutcome, decode_page_token};
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::end_session_response::Outcome;
 use crate::reply::reply_mismatch;
@@ -54,7 +54,7 @@ response_decoder!(
     /// Decodes the result, and the clients to notify.
     (r: EndSessionResponse, position) -> WriteOutcome<SessionEnded> {
         Outcome::Ended(session) => SessionEnded {
-            revocation: read("result", session.result)?,
+            revocation: decode_field("result", session.result)?,
             clients: decode_clients(session.clients)?,
             next: decode_page_token(session.next_page_token),
         }

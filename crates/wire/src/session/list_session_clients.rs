@@ -8,7 +8,7 @@ use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::Violation;
 use crate::decode::{Consistency, page_size};
 use crate::encode;
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::list_session_clients_response::Outcome;
 use crate::query::{ClientPageQuery, Query};
@@ -32,11 +32,11 @@ pub fn encode_request(
     }
 }
 
-pub(crate) fn decode_request(r: v1::ListSessionClientsRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(request: v1::ListSessionClientsRequest) -> Result<Query, Violation> {
     Ok(Query::SessionClients(ClientPageQuery {
-        session: read("session", r.session)?,
-        after: parse_page_token(&r.page_token, ClientId::new)?,
-        rows_max: page_size(r.page_size)?,
+        session: decode_field("session", request.session)?,
+        after: parse_page_token(&request.page_token, ClientId::new)?,
+        rows_max: page_size(request.page_size)?,
     }))
 }
 

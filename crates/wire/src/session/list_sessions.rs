@@ -7,7 +7,7 @@ use super::{encode_page_token, parse_page_token, view};
 use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::Violation;
 use crate::decode::{Consistency, page_size};
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::list_sessions_response::Outcome;
 use crate::query::{Query, SessionPageQuery};
@@ -34,12 +34,12 @@ pub fn encode_request(
     }
 }
 
-pub(crate) fn decode_request(r: v1::ListSessionsRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(request: v1::ListSessionsRequest) -> Result<Query, Violation> {
     Ok(Query::Sessions(SessionPageQuery {
-        subject: read("subject", r.subject)?,
-        ended: r.include_ended,
-        after: parse_page_token(&r.page_token, SessionId::new)?,
-        rows_max: page_size(r.page_size)?,
+        subject: decode_field("subject", request.subject)?,
+        ended: request.include_ended,
+        after: parse_page_token(&request.page_token, SessionId::new)?,
+        rows_max: page_size(request.page_size)?,
     }))
 }
 

@@ -32,12 +32,12 @@ request!(CreateFamily = CreateFamilyRequest, checked by check_request);
 /// `mint` asks the node to generate the token. The node does so and clears the flag before
 /// decoding, so the flag only remains inside a transaction, where minting is unsupported. The
 /// all-zero id is reserved because the Go client uses it for "no family".
-fn check_request(r: &v1::CreateFamilyRequest) -> Result<(), Violation> {
-    if r.mint {
+fn check_request(request: &v1::CreateFamilyRequest) -> Result<(), Violation> {
+    if request.mint {
         let problem = "is not allowed in a transaction: create the family in a call of its own";
         return Err(Violation::new("mint", problem));
     }
-    if r.family_id[..] == [0_u8; 16] {
+    if request.family_id[..] == [0_u8; 16] {
         return Err(Violation::new("family_id", "has only zeros: choose 16 random bytes"));
     }
     Ok(())

@@ -8,7 +8,7 @@ use super::family;
 use crate::answer::ReadOutcome;
 use crate::check::Violation;
 use crate::decode::{Consistency, presented};
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_family_response::Outcome;
 use crate::query::Query;
@@ -45,10 +45,10 @@ pub fn encode_request_by_token(
     }
 }
 
-pub(crate) fn decode_request(r: v1::GetFamilyRequest) -> Result<Query, Violation> {
-    match r.token {
-        None => read("family_id", r.family_id).map(Query::Family),
-        Some(_) if !r.family_id.is_empty() => {
+pub(crate) fn decode_request(request: v1::GetFamilyRequest) -> Result<Query, Violation> {
+    match request.token {
+        None => decode_field("family_id", request.family_id).map(Query::Family),
+        Some(_) if !request.family_id.is_empty() => {
             let problem = "is set together with a token: send one of them";
             Err(Violation::new("family_id", problem))
         }

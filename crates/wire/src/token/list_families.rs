@@ -12,7 +12,7 @@ use super::family;
 use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::list_families_response::Outcome;
 use crate::query::{FamilyPageQuery, Query};
@@ -37,12 +37,12 @@ pub fn encode_request(
     }
 }
 
-pub(crate) fn decode_request(r: v1::ListFamiliesRequest) -> Result<Query, Violation> {
-    let tenant = check::tenant(&r.tenant)?;
-    let query: FamilyQuery = read("filter", r.filter)?;
-    let families_max = page_size(r.page_size)?;
+pub(crate) fn decode_request(request: v1::ListFamiliesRequest) -> Result<Query, Violation> {
+    let tenant = check::tenant(&request.tenant)?;
+    let query: FamilyQuery = decode_field("filter", request.filter)?;
+    let families_max = page_size(request.page_size)?;
 
-    let after = match r.page_token.as_str() {
+    let after = match request.page_token.as_str() {
         "" => None,
         text => Some(parse_page_token(text, &tenant, &query).ok_or_else(|| {
             let problem = "is not from this listing: send the last page's next_page_token, with \
@@ -107,10 +107,10 @@ pub fn estimated_size(view: &FamilyView) -> usize {
     let pairs = |pairs: &[(Arc<str>, Arc<str>)]| {
         pairs.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>()
     };
-    let device = view.device.as_ref().map_or(0, |device| device.as_str().len());
+    let device_len = view.device.as_ref().map_or(0, |device_len| device_len.as_str().len());
     // 256 bytes is an allowance for all other fields.
     256 + view.subject.as_str().len()
         + view.client.as_str().len()
-        + device
+        + device_len
         + pairs(&view.attributes)
 }

@@ -10,7 +10,7 @@ use crate::answer::{IssuedTokenParts, WriteOutcome, decode_issued};
 use crate::check::{self, Violation};
 use crate::decode::{Write, presented};
 use crate::encode::Header;
-use crate::field::{Wire as _, choice, read};
+use crate::field::{Wire as _, choice, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::rotate_response::Outcome;
 use crate::reply::{self, reply_mismatch};
@@ -75,15 +75,15 @@ pub fn encode_request(header: Header<'_>, rotate: &Rotate) -> v1::RotateRequest 
     }
 }
 
-pub(crate) fn decode_request(r: v1::RotateRequest) -> Result<Write, Violation> {
-    let (token, mac) = presented(r.token)?;
-    let successor = r.successor.ok_or_else(|| {
+pub(crate) fn decode_request(request: v1::RotateRequest) -> Result<Write, Violation> {
+    let (token, mac) = presented(request.token)?;
+    let successor = request.successor.ok_or_else(|| {
         let problem = "is missing: send it, or send the token's text in a call of its own, and the \
                        node generates it";
         Violation::new("successor", problem)
     })?;
-    let digest = read("successor.secret_digest", successor.secret_digest)?;
-    let losers = read("losers", r.losers)?;
+    let digest = decode_field("successor.secret_digest", successor.secret_digest)?;
+    let losers = decode_field("losers", request.losers)?;
 
     // A MAC means that the token is native. Only opaque tokens may be rotated without a seal.
     if successor.seal.is_empty() && mac.is_some() {
@@ -96,9 +96,9 @@ pub(crate) fn decode_request(r: v1::RotateRequest) -> Result<Write, Violation> {
         successor: digest,
         seal: successor.seal,
         losers,
-        client: read("client", r.client)?,
-        binding: read("binding", r.binding)?,
-        origin: read("origin", r.origin)?,
+        client: decode_field("client", request.client)?,
+        binding: decode_field("binding", request.binding)?,
+        origin: decode_field("origin", request.origin)?,
     };
     Ok(Write::new(Operation::Rotate(Box::new(rotate)), mac))
 }

@@ -25,8 +25,8 @@ pub fn encode_request(header: Header<'_>, touch: &Touch) -> v1::TouchRequest {
     }
 }
 
-pub(crate) fn decode_request(r: v1::TouchRequest) -> Result<Write, Violation> {
-    let (token, mac) = presented(r.token)?;
+pub(crate) fn decode_request(request: v1::TouchRequest) -> Result<Write, Violation> {
+    let (token, mac) = presented(request.token)?;
     Ok(Write::new(Operation::Touch(Touch { token }), mac))
 }
 
@@ -44,6 +44,6 @@ pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::TouchRe
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(r: v1::TouchResponse) -> Result<Answer, Violation> {
-    decode_write_outcome(r.position, r.refusal, ())
+pub fn decode_response(response: v1::TouchResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, ())
 }

@@ -16,8 +16,11 @@ request!(UpdateFamily = UpdateFamilyRequest {
     grace: grace_ms + grace_until_used,
 }, checked by check_has_changes);
 
-fn check_has_changes(r: &v1::UpdateFamilyRequest) -> Result<(), Violation> {
-    if r.attributes.is_none() && r.payload.is_none() && r.grace_ms.is_none() && !r.grace_until_used
+fn check_has_changes(request: &v1::UpdateFamilyRequest) -> Result<(), Violation> {
+    if request.attributes.is_none()
+        && request.payload.is_none()
+        && request.grace_ms.is_none()
+        && !request.grace_until_used
     {
         let problem = "changes nothing: set attributes, payload or grace_ms";
         return Err(Violation::new("attributes", problem));

@@ -8,7 +8,7 @@ use super::family;
 use crate::answer::ReadOutcome;
 use crate::check::Violation;
 use crate::decode::{Consistency, presented};
-use crate::field::{Wire as _, read};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::validate_response::Outcome;
 use crate::query::Query;
@@ -33,11 +33,11 @@ pub fn encode_request(
     }
 }
 
-pub(crate) fn decode_request(r: v1::ValidateRequest) -> Result<Query, Violation> {
-    let (token, mac) = presented(r.token)?;
-    let binding: Binding = read("binding", r.binding)?;
+pub(crate) fn decode_request(request: v1::ValidateRequest) -> Result<Query, Violation> {
+    let (token, mac) = presented(request.token)?;
+    let binding: Binding = decode_field("binding", request.binding)?;
     binding.check()?;
-    Ok(Query::Validate { token, mac, client: read("client", r.client)?, binding })
+    Ok(Query::Validate { token, mac, client: decode_field("client", request.client)?, binding })
 }
 
 /// Builds the response with the token's family.

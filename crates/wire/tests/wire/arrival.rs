@@ -14,8 +14,12 @@ pub fn round_trip<M: Message + prost::Name + Default>(message: &M) -> M {
 }
 
 /// Builds the response to a successful mutation at position 99.
-pub fn done(kind: Kind, done: Done, mac: Option<&Mac>) -> Result<Response, Failure> {
-    let reply = Reply { position: Position(99), at: UnixMs(1), outcome: Ok(done) };
+pub fn encode_success(
+    kind: Kind,
+    encode_success: Done,
+    mac: Option<&Mac>,
+) -> Result<Response, Failure> {
+    let reply = Reply { position: Position(99), at: UnixMs(1), outcome: Ok(encode_success) };
     operation::reply(kind, reply, mac)
 }
 

@@ -317,8 +317,16 @@ fn values_at_their_limits_are_accepted() {
 
 #[test]
 fn operation_requires_a_request_and_a_deadline() {
-    expect_violation(&operation::decode(None).expect_err("a request is required"), "request", "missing");
-    expect_violation(&decode::deadline(0).expect_err("a zero deadline is invalid"), "deadline_ms", "is 0");
+    expect_violation(
+        &operation::decode(None).expect_err("a request is required"),
+        "request",
+        "missing",
+    );
+    expect_violation(
+        &decode::deadline(0).expect_err("a zero deadline is invalid"),
+        "deadline_ms",
+        "is 0",
+    );
     assert_eq!(
         decode::deadline(u64::MAX).expect("a long deadline should be clamped").as_millis(),
         u128::from(decode::DEADLINE_MS_MAX)
@@ -358,7 +366,7 @@ fn invalid_tenant_settings_are_rejected() {
 }
 
 #[test]
-fn violation_does_not_echo_the_value() {
+fn violation_message_omits_the_invalid_value() {
     let violation = case!(Rotate, samples::rotate(), |r| {
         token(r).secret_digest = Bytes::from_static(b"planted-secret");
     });

@@ -63,8 +63,8 @@ fn retry_delays_are_never_rounded_down() {
 
 #[test]
 fn only_transient_and_invalid_refusals_become_failures() {
-    let limited = Refusal::RateLimited { retry_after: DurationMs(750) };
-    let failure = refusal::encode(limited).expect_err("should map to a gRPC error");
+    let rate_limited = Refusal::RateLimited { retry_after: DurationMs(750) };
+    let failure = refusal::encode(rate_limited).expect_err("should map to a gRPC error");
     assert_eq!((failure.code, failure.not_executed), (Code::ResourceExhausted, true));
     assert_eq!(failure.retry_after, Some(Duration::from_millis(750)));
 
@@ -130,28 +130,28 @@ fn undecodable_response_is_an_internal_error() {
 
 #[test]
 fn debug_output_redacts_secrets() {
-    let planted = || Bytes::from_static(b"planted-secret!!");
+    let secret_marker = || Bytes::from_static(b"planted-secret!!");
     let token = v1::PresentedToken {
-        opaque_digest: planted(),
+        opaque_digest: secret_marker(),
         kid: 1,
         family_id: Bytes::from_static(&[7; 16]),
         generation: 2,
-        secret_digest: planted(),
-        mac: planted(),
+        secret_digest: secret_marker(),
+        mac: secret_marker(),
         text: "planted-secret!!".to_owned(),
     };
-    let successor = v1::Successor { secret_digest: planted(), seal: planted() };
+    let successor = v1::Successor { secret_digest: secret_marker(), seal: secret_marker() };
     let request = v1::RotateRequest {
         token: Some(token),
         successor: Some(successor),
         ..v1::RotateRequest::default()
     };
     let create = v1::CreateFamilyRequest {
-        payload: planted(),
-        secret_digest: planted(),
+        payload: secret_marker(),
+        secret_digest: secret_marker(),
         ..v1::CreateFamilyRequest::default()
     };
-    let family = v1::Family { payload: planted(), ..v1::Family::default() };
+    let family = v1::Family { payload: secret_marker(), ..v1::Family::default() };
 
     let printed = format!("{request:?} {create:?} {family:?}");
     assert!(printed.contains("generation: 2"));

@@ -21,7 +21,7 @@ fn decode_as_server(bytes: &[u8]) -> usize {
         return 0;
     };
 
-    let operations = message.operations.len();
+    let operation_count = message.operations.len();
     for operation in message.operations {
         let _ = decode::deadline(operation.deadline_ms);
         if let Err(violation) = operation::decode(operation.request) {
@@ -30,7 +30,7 @@ fn decode_as_server(bytes: &[u8]) -> usize {
             assert_eq!(Failure::from(Status::from(failure.clone())), failure);
         }
     }
-    operations
+    operation_count
 }
 
 /// Decodes a pipeline response, as a client does, and ignores all errors.
@@ -61,7 +61,7 @@ fn decode_admin_messages(bytes: &[u8]) {
 }
 
 fn all_requests() -> Vec<jeton_wire::decode::CheckedRequest> {
-    samples::all().into_iter().chain([crate::transactions::all()]).collect()
+    samples::all().into_iter().chain([crate::transactions::sample_transaction()]).collect()
 }
 
 /// Returns a valid pipeline request with all sample operations.
@@ -120,7 +120,7 @@ proptest! {
 }
 
 #[test]
-fn request_with_too_many_parts_is_rejected() {
+fn request_with_too_many_list_entries_is_rejected() {
     let transact = |parts| {
         let then = vec![v1::TransactOperation::default(); parts];
         v1::TransactRequest { then, ..v1::TransactRequest::default() }
@@ -131,15 +131,18 @@ fn request_with_too_many_parts_is_rejected() {
 
     // Each operation counts as eight list entries.
     let max_operations = PARTS_MAX / 8;
-    assert_eq!(decode(max_operations).expect("a request at the limit should decode").then.len(), max_operations);
-    let refused = decode(max_operations + 1).expect_err("the request exceeds the limit");
-    assert_eq!(refused.reason, reason::TOO_LARGE);
-    assert!(refused.not_executed && refused.message.contains("too many entries"));
+    assert_eq!(
+        decode(max_operations).expect("a request at the limit should decode").then.len(),
+        max_operations
+    );
+    let failure = decode(max_operations + 1).expect_err("the request exceeds the limit");
+    assert_eq!(failure.reason, reason::TOO_LARGE);
+    assert!(failure.not_executed && failure.message.contains("too many entries"));
 
     // Inside a pipeline, the transaction itself counts as one more operation.
     let request = Some(v1::operation::Request::Transact(transact(max_operations)));
     let operation = v1::Operation { request, ..v1::Operation::default() };
     let pipeline = v1::PipelineRequest { operations: vec![operation] }.encode_to_vec();
-    let refused = codec::decode_message::<v1::PipelineRequest>(Bytes::from(pipeline));
-    assert_eq!(refused.expect_err("the pipeline exceeds the limit").reason, reason::TOO_LARGE);
+    let result = codec::decode_message::<v1::PipelineRequest>(Bytes::from(pipeline));
+    assert_eq!(result.expect_err("the pipeline exceeds the limit").reason, reason::TOO_LARGE);
 }

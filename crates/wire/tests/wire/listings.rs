@@ -6,7 +6,7 @@ use jeton_types::read::{FamilyCursor, FamilyQuery};
 use jeton_wire::answer::Page;
 use jeton_wire::check::Violation;
 use jeton_wire::decode::CheckedRequest;
-use jeton_wire::operation::{self, mark};
+use jeton_wire::operation::{self, read_mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::query::Query;
@@ -36,7 +36,7 @@ fn filter(r: &mut v1::ListFamiliesRequest) -> &mut v1::FamilyFilter {
 }
 
 #[test]
-fn bad_listing_names_the_field() {
+fn invalid_listing_request_reports_the_invalid_field() {
     let invalid_field =
         |mutate: fn(&mut v1::ListFamiliesRequest)| decode_mutated(mutate).unwrap_err().field;
 
@@ -106,8 +106,10 @@ fn page_token_is_only_valid_for_its_query() {
 
 #[test]
 fn pages_and_counts_round_trip() {
-    let page = Page { rows: vec![crate::round_trips::view(None)], next: Some("ab".into()) };
-    let response = list_families::encode_response(mark(Position(9), None), page.clone()).unwrap();
+    let page =
+        Page { rows: vec![crate::round_trips::sample_family(None)], next: Some("ab".into()) };
+    let response =
+        list_families::encode_response(read_mark(Position(9), None), page.clone()).unwrap();
     let decoded = list_families::decode_response(round_trip(&response)).unwrap();
     assert_eq!((decoded.position, decoded.outcome), (Position(9), Ok(page)));
 
@@ -115,7 +117,7 @@ fn pages_and_counts_round_trip() {
         Count { families: 0, at_least: false },
         Count { families: limits::COUNT_EXACT_MAX, at_least: true },
     ] {
-        let response = count_families::encode_response(mark(Position(9), None), count);
+        let response = count_families::encode_response(read_mark(Position(9), None), count);
         let decoded = count_families::decode_response(round_trip(&response)).unwrap();
         assert_eq!(decoded.outcome, Ok(count));
     }

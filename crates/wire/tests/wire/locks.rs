@@ -13,7 +13,7 @@ use jeton_wire::answer::WriteOutcome;
 use jeton_wire::check::Violation;
 use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
 use jeton_wire::lock::{r#await, get_lock};
-use jeton_wire::operation::{self, Kind, mark};
+use jeton_wire::operation::{self, Kind, read_mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::query::{FlightQuery, Query};
@@ -33,13 +33,13 @@ fn lease(fence: u64) -> LeaseName {
     LeaseName { lock: lock_name(), holder: holder(), fence: Fence(fence) }
 }
 
-fn write(operation: Operation) -> CheckedRequest {
+fn write_request(operation: Operation) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(250) };
     let command = Command { tenant: Some(samples::tenant()), request: Some(request), operation };
     CheckedRequest::Write(Write { command, mac: None, part_macs: Vec::new() })
 }
 
-fn read(query: Query) -> CheckedRequest {
+fn read_request(query: Query) -> CheckedRequest {
     CheckedRequest::Read(Read {
         tenant: samples::tenant(),
         query,
@@ -62,13 +62,13 @@ pub fn all() -> Vec<CheckedRequest> {
     let flight = FlightQuery { lock: lock_name(), after: Fence(9), wait: DurationMs(5_000) };
 
     vec![
-        write(Operation::Acquire(acquire)),
-        write(Operation::Renew(Renew { leases: vec![lease(1), lease(2)] })),
-        write(Operation::Release(Release { lease: lease(1) })),
-        write(Operation::Withdraw(withdraw)),
-        write(Operation::Publish(publish)),
-        read(Query::Flight(flight)),
-        read(Query::Lock(lock_name())),
+        write_request(Operation::Acquire(acquire)),
+        write_request(Operation::Renew(Renew { leases: vec![lease(1), lease(2)] })),
+        write_request(Operation::Release(Release { lease: lease(1) })),
+        write_request(Operation::Withdraw(withdraw)),
+        write_request(Operation::Publish(publish)),
+        read_request(Query::Flight(flight)),
+        read_request(Query::Lock(lock_name())),
     ]
 }
 
@@ -86,30 +86,33 @@ macro_rules! decode_with {
     }};
 }
 
-fn refused(field: &str) -> Result<CheckedRequest, String> {
+fn invalid_field(field: &str) -> Result<CheckedRequest, String> {
     Err(field.to_owned())
 }
 
 #[test]
-fn bad_lock_request_names_the_field() {
+fn invalid_lock_request_reports_the_invalid_field() {
     let long = || "x".repeat(257);
-    assert_eq!(decode_with!(Acquire, |r| r.tenant.clear()), refused("tenant"));
-    assert_eq!(decode_with!(Acquire, |r| r.request = None), refused("request"));
-    assert_eq!(decode_with!(Acquire, |r| r.lock.clear()), refused("lock"));
-    assert_eq!(decode_with!(Acquire, |r| r.lock = long()), refused("lock"));
-    assert_eq!(decode_with!(Acquire, |r| r.holder = "a\n".into()), refused("holder"));
-    assert_eq!(decode_with!(Renew, |r| r.leases.clear()), refused("leases"));
-    assert_eq!(decode_with!(Renew, |r| r.leases[1].lock = long()), refused("leases[1].lock"));
-    assert_eq!(decode_with!(Renew, |r| r.leases[0].holder.clear()), refused("leases[0].holder"));
-    assert_eq!(decode_with!(Release, |r| r.lease = None), refused("lease"));
+    assert_eq!(decode_with!(Acquire, |r| r.tenant.clear()), invalid_field("tenant"));
+    assert_eq!(decode_with!(Acquire, |r| r.request = None), invalid_field("request"));
+    assert_eq!(decode_with!(Acquire, |r| r.lock.clear()), invalid_field("lock"));
+    assert_eq!(decode_with!(Acquire, |r| r.lock = long()), invalid_field("lock"));
+    assert_eq!(decode_with!(Acquire, |r| r.holder = "a\n".into()), invalid_field("holder"));
+    assert_eq!(decode_with!(Renew, |r| r.leases.clear()), invalid_field("leases"));
+    assert_eq!(decode_with!(Renew, |r| r.leases[1].lock = long()), invalid_field("leases[1].lock"));
+    assert_eq!(
+        decode_with!(Renew, |r| r.leases[0].holder.clear()),
+        invalid_field("leases[0].holder")
+    );
+    assert_eq!(decode_with!(Release, |r| r.lease = None), invalid_field("lease"));
     assert_eq!(
         decode_with!(Withdraw, |r| r.acquire_id = vec![1; 15].into()),
-        refused("acquire_id")
+        invalid_field("acquire_id")
     );
-    assert_eq!(decode_with!(Withdraw, |r| r.lock.clear()), refused("lock"));
-    assert_eq!(decode_with!(Publish, |r| r.lease = None), refused("lease"));
-    assert_eq!(decode_with!(Await, |r| r.lock = long()), refused("lock"));
-    assert_eq!(decode_with!(GetLock, |r| r.tenant = long()), refused("tenant"));
+    assert_eq!(decode_with!(Withdraw, |r| r.lock.clear()), invalid_field("lock"));
+    assert_eq!(decode_with!(Publish, |r| r.lease = None), invalid_field("lease"));
+    assert_eq!(decode_with!(Await, |r| r.lock = long()), invalid_field("lock"));
+    assert_eq!(decode_with!(GetLock, |r| r.tenant = long()), invalid_field("tenant"));
 }
 
 #[test]
@@ -117,15 +120,15 @@ fn lock_limits_are_inclusive() {
     let ttl_min = limits::LEASE_TTL_MIN.0;
     let ttl_max = limits::LEASE_TTL_MAX.0;
     assert!(decode_with!(Acquire, |r| r.ttl_ms = ttl_min).is_ok());
-    assert_eq!(decode_with!(Acquire, |r| r.ttl_ms = ttl_min - 1), refused("ttl_ms"));
+    assert_eq!(decode_with!(Acquire, |r| r.ttl_ms = ttl_min - 1), invalid_field("ttl_ms"));
     assert!(decode_with!(Acquire, |r| r.ttl_ms = ttl_max).is_ok());
-    assert_eq!(decode_with!(Acquire, |r| r.ttl_ms = ttl_max + 1), refused("ttl_ms"));
+    assert_eq!(decode_with!(Acquire, |r| r.ttl_ms = ttl_max + 1), invalid_field("ttl_ms"));
 
     let wait = limits::LOCK_WAIT_MAX.0;
     assert!(decode_with!(Acquire, |r| r.wait_ms = wait).is_ok());
-    assert_eq!(decode_with!(Acquire, |r| r.wait_ms = wait + 1), refused("wait_ms"));
+    assert_eq!(decode_with!(Acquire, |r| r.wait_ms = wait + 1), invalid_field("wait_ms"));
     assert!(decode_with!(Await, |r| r.wait_ms = wait).is_ok());
-    assert_eq!(decode_with!(Await, |r| r.wait_ms = u64::MAX), refused("wait_ms"));
+    assert_eq!(decode_with!(Await, |r| r.wait_ms = u64::MAX), invalid_field("wait_ms"));
 
     let with_leases = |count: usize| {
         move |r: &mut v1::RenewRequest| {
@@ -134,23 +137,26 @@ fn lock_limits_are_inclusive() {
         }
     };
     assert!(decode_with!(Renew, with_leases(limits::RENEW_LEASES_MAX)).is_ok());
-    assert_eq!(decode_with!(Renew, with_leases(limits::RENEW_LEASES_MAX + 1)), refused("leases"));
+    assert_eq!(
+        decode_with!(Renew, with_leases(limits::RENEW_LEASES_MAX + 1)),
+        invalid_field("leases")
+    );
 
-    let sealed = |len: usize| {
+    let with_result_size = |len: usize| {
         move |r: &mut v1::PublishRequest| {
             r.sealed_result = vec![0; len].into();
         }
     };
-    assert!(decode_with!(Publish, sealed(limits::RESULT_BYTES_MAX)).is_ok());
+    assert!(decode_with!(Publish, with_result_size(limits::RESULT_BYTES_MAX)).is_ok());
     assert_eq!(
-        decode_with!(Publish, sealed(limits::RESULT_BYTES_MAX + 1)),
-        refused("sealed_result")
+        decode_with!(Publish, with_result_size(limits::RESULT_BYTES_MAX + 1)),
+        invalid_field("sealed_result")
     );
 
     let result_ttl = limits::RESULT_TTL_MAX.0;
     assert!(decode_with!(Publish, |r| r.ttl_ms = result_ttl).is_ok());
-    assert_eq!(decode_with!(Publish, |r| r.ttl_ms = result_ttl + 1), refused("ttl_ms"));
-    assert_eq!(decode_with!(Publish, |r| r.ttl_ms = 0), refused("ttl_ms"));
+    assert_eq!(decode_with!(Publish, |r| r.ttl_ms = result_ttl + 1), invalid_field("ttl_ms"));
+    assert_eq!(decode_with!(Publish, |r| r.ttl_ms = 0), invalid_field("ttl_ms"));
 }
 
 #[test]
@@ -172,7 +178,8 @@ fn lock_write_responses_round_trip() {
 #[test]
 fn queued_reply_cannot_be_encoded_as_a_response() {
     let queued = Done::Queued { asked: Position(3) };
-    let failure = arrival::done(Kind::Acquire, queued, None).expect_err("a queued request has no response yet");
+    let failure = arrival::encode_success(Kind::Acquire, queued, None)
+        .expect_err("a queued request has no response yet");
     assert_eq!(failure.reason, "INTERNAL");
 }
 
@@ -185,12 +192,13 @@ fn lock_reads_round_trip_and_debug_omits_the_result() {
         remaining: DurationMs(900),
     };
     let landed = Flight::Landed { fence: Fence(5), sealed: Bytes::from_static(b"the result") };
-    let read = mark(Position(12), Some(DurationMs(15)));
+    let read = read_mark(Position(12), Some(DurationMs(15)));
 
     for flight in [landed, Flight::Flying(held.clone()), Flight::Grounded] {
         let response = r#await::encode_response(read, flight.clone());
         assert!(!format!("{response:?}").contains("the result"));
-        let decoded = r#await::decode_response(round_trip(&response)).expect("the response should decode");
+        let decoded =
+            r#await::decode_response(round_trip(&response)).expect("the response should decode");
         assert_eq!(
             (decoded.position, decoded.age),
             (Position(12), Some(Duration::from_millis(15)))
@@ -201,8 +209,9 @@ fn lock_reads_round_trip_and_debug_omits_the_result() {
 
     for held in [None, Some(held)] {
         let lock = LockView { held, waiters: 3 };
-        let response = get_lock::encode_response(mark(Position(12), None), &lock);
-        let decoded = get_lock::decode_response(round_trip(&response)).expect("the response should decode");
+        let response = get_lock::encode_response(read_mark(Position(12), None), &lock);
+        let decoded =
+            get_lock::decode_response(round_trip(&response)).expect("the response should decode");
         assert_eq!(decoded.outcome, Ok(lock));
     }
 }

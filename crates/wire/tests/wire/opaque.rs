@@ -28,47 +28,57 @@ fn token(r: &mut v1::RotateRequest) -> &mut v1::PresentedToken {
 
 #[test]
 fn opaque_digest_cannot_be_mixed_with_native_fields() {
-    let field = |mutate: fn(&mut v1::RotateRequest)| {
+    let decode_with = |mutate: fn(&mut v1::RotateRequest)| {
         decode_mutated(&samples::adopt(), mutate).map_err(|violation| violation.field)
     };
-    assert_eq!(field(|_| {}), Ok(()));
+    assert_eq!(decode_with(|_| {}), Ok(()));
 
-    let mixed = Err("token.opaque_digest".to_owned());
-    assert_eq!(field(|r| token(r).kid = 1), mixed);
-    assert_eq!(field(|r| token(r).generation = 1), mixed);
-    assert_eq!(field(|r| token(r).mac = Bytes::from_static(&[0; 16])), mixed);
-    assert_eq!(field(|r| token(r).family_id = Bytes::from_static(&[0; 16])), mixed);
+    let digest_error = Err("token.opaque_digest".to_owned());
+    assert_eq!(decode_with(|r| token(r).kid = 1), digest_error);
+    assert_eq!(decode_with(|r| token(r).generation = 1), digest_error);
+    assert_eq!(decode_with(|r| token(r).mac = Bytes::from_static(&[0; 16])), digest_error);
+    assert_eq!(decode_with(|r| token(r).family_id = Bytes::from_static(&[0; 16])), digest_error);
 
     // The digest must have exactly 16 bytes.
-    assert_eq!(field(|r| token(r).opaque_digest = Bytes::from_static(&[0; 15])), mixed);
-    assert_eq!(field(|r| token(r).opaque_digest = Bytes::from_static(&[0; 17])), mixed);
+    assert_eq!(
+        decode_with(|r| token(r).opaque_digest = Bytes::from_static(&[0; 15])),
+        digest_error
+    );
+    assert_eq!(
+        decode_with(|r| token(r).opaque_digest = Bytes::from_static(&[0; 17])),
+        digest_error
+    );
 
     // An empty token is decoded as a native token with missing fields.
-    assert_eq!(field(|r| token(r).opaque_digest.clear()), Err("token.family_id".to_owned()));
+    assert_eq!(decode_with(|r| token(r).opaque_digest.clear()), Err("token.family_id".to_owned()));
 }
 
 #[test]
 fn only_opaque_tokens_allow_adoption_or_an_empty_seal() {
-    let field = |sample, mutate: fn(&mut v1::RotateRequest)| {
+    let decode_with = |sample, mutate: fn(&mut v1::RotateRequest)| {
         decode_mutated(&sample, mutate).map_err(|violation| violation.field)
     };
 
     // `samples::rotate` presents a native token, and `samples::adopt` presents an opaque token.
     let adopt = |r: &mut v1::RotateRequest| r.losers = v1::Losers::Adopt.into();
-    assert_eq!(field(samples::rotate(), adopt), Err("losers".to_owned()));
+    assert_eq!(decode_with(samples::rotate(), adopt), Err("losers".to_owned()));
     // 2 is not a value of the `Losers` enum.
-    assert_eq!(field(samples::adopt(), |r| r.losers = 2), Err("losers".to_owned()));
+    assert_eq!(decode_with(samples::adopt(), |r| r.losers = 2), Err("losers".to_owned()));
 
-    let clear_seal = |r: &mut v1::RotateRequest| r.successor.as_mut().expect("the sample has a successor").seal.clear();
-    assert_eq!(field(samples::rotate(), clear_seal), Err("successor.seal".to_owned()));
-    assert_eq!(field(samples::adopt(), clear_seal), Ok(()));
+    let clear_seal = |r: &mut v1::RotateRequest| {
+        r.successor.as_mut().expect("the sample has a successor").seal.clear()
+    };
+    assert_eq!(decode_with(samples::rotate(), clear_seal), Err("successor.seal".to_owned()));
+    assert_eq!(decode_with(samples::adopt(), clear_seal), Ok(()));
 
     let max = limits::SEAL_BYTES_MAX;
     for (len, expected) in [(max, Ok(())), (max + 1, Err("successor.seal".to_owned()))] {
-        let sealed = |r: &mut v1::RotateRequest| {
-            r.successor.as_mut().expect("the sample has a successor").seal = Bytes::from(vec![0; len]);
+        let set_seal = |r: &mut v1::RotateRequest| {
+            r.successor.as_mut().expect("the sample has a successor").seal =
+                Bytes::from(vec![0; len]);
         };
-        let result = decode_mutated(&samples::adopt(), sealed).map_err(|violation| violation.field);
+        let result =
+            decode_mutated(&samples::adopt(), set_seal).map_err(|violation| violation.field);
         assert_eq!(result, expected);
     }
 }
@@ -79,7 +89,7 @@ fn get_family_requires_either_an_id_or_a_token() {
         panic!("the sample is of another kind")
     };
 
-    let presented = encode::presented(&samples::opaque(), None);
+    let presented = encode::presented(&samples::opaque_token(), None);
     let both = v1::GetFamilyRequest { token: Some(presented), ..by_id.clone() };
     let violation = operation::decode(Some(Request::GetFamily(both.clone()))).unwrap_err();
     assert_eq!(violation.field, "family_id");
@@ -88,13 +98,13 @@ fn get_family_requires_either_an_id_or_a_token() {
     let violation = operation::decode(Some(Request::GetFamily(neither))).unwrap_err();
     assert_eq!(violation.field, "family_id");
 
-    let token = v1::GetFamilyRequest { family_id: Bytes::new(), ..both };
-    assert!(operation::decode(Some(Request::GetFamily(token))).is_ok());
+    let by_token = v1::GetFamilyRequest { family_id: Bytes::new(), ..both };
+    assert!(operation::decode(Some(Request::GetFamily(by_token))).is_ok());
 }
 
 #[test]
 fn out_of_range_ancestors_max_is_rejected() {
-    let settings = |ancestors_max| {
+    let decode_ancestors_max = |ancestors_max| {
         let settings = jeton_wire::pb::admin_v1::TenantSettings {
             ancestors_max: Some(ancestors_max),
             ..Default::default()
@@ -116,9 +126,9 @@ fn out_of_range_ancestors_max_is_rejected() {
     };
 
     for good in [limits::ANCESTORS_MIN, limits::ANCESTORS_MAX] {
-        assert_eq!(settings(good), Ok(good));
+        assert_eq!(decode_ancestors_max(good), Ok(good));
     }
     for bad in [limits::ANCESTORS_MIN - 1, limits::ANCESTORS_MAX + 1] {
-        assert_eq!(settings(bad), Err("settings.ancestors_max".to_owned()));
+        assert_eq!(decode_ancestors_max(bad), Err("settings.ancestors_max".to_owned()));
     }
 }

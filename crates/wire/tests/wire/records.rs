@@ -6,7 +6,7 @@ use jeton_types::ids::*;
 use jeton_types::limits;
 use jeton_types::reply::{ConsumedRecord, Done, RecordPage, RecordView};
 use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
-use jeton_wire::operation::{self, mark};
+use jeton_wire::operation::{self, read_mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::query::{Query, RecordPageQuery};
@@ -90,7 +90,7 @@ fn update() -> UpdateRecord {
     }
 }
 
-fn write(operation: Operation) -> CheckedRequest {
+fn write_request(operation: Operation) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(5) };
     let command = Command { tenant: Some(samples::tenant()), request: Some(request), operation };
     CheckedRequest::Write(Write { command, mac: None, part_macs: Vec::new() })
@@ -109,12 +109,12 @@ pub fn all() -> Vec<CheckedRequest> {
     let expires_at = UnixMs(77);
 
     vec![
-        write(Operation::PutRecord(Box::new(put()))),
-        write(Operation::PutRecord(Box::new(PutRecord { when: PutWhen::Absent, ..put() }))),
-        write(Operation::PutRecord(Box::new(PutRecord { when: PutWhen::Always, ..put() }))),
-        write(put_with_idle_lifetime().into()),
-        write(Operation::UpdateRecord(Box::new(update()))),
-        write(Operation::UpdateRecord(Box::new(UpdateRecord {
+        write_request(Operation::PutRecord(Box::new(put()))),
+        write_request(Operation::PutRecord(Box::new(PutRecord { when: PutWhen::Absent, ..put() }))),
+        write_request(Operation::PutRecord(Box::new(PutRecord { when: PutWhen::Always, ..put() }))),
+        write_request(put_with_idle_lifetime().into()),
+        write_request(Operation::UpdateRecord(Box::new(update()))),
+        write_request(Operation::UpdateRecord(Box::new(UpdateRecord {
             version: None,
             value: None,
             lifetime: None,
@@ -122,23 +122,23 @@ pub fn all() -> Vec<CheckedRequest> {
             index: Some(Vec::new()),
             ..update()
         }))),
-        write(Operation::LookUpRecord(look_up(RecordName::Key(key)))),
-        write(Operation::LookUpRecord(look_up(RecordName::Index(key)))),
-        write(Operation::DeleteRecord(DeleteRecord {
+        write_request(Operation::LookUpRecord(look_up(RecordName::Key(key)))),
+        write_request(Operation::LookUpRecord(look_up(RecordName::Index(key)))),
+        write_request(Operation::DeleteRecord(DeleteRecord {
             kind: kind(),
             key,
             version: Some(3),
             created: None,
         })),
-        write(Operation::DeleteRecords(DeleteRecords { kind: kind(), index: key })),
-        write(Operation::CollectExpired(CollectExpired {
+        write_request(Operation::DeleteRecords(DeleteRecords { kind: kind(), index: key })),
+        write_request(Operation::CollectExpired(CollectExpired {
             kind: kind(),
             before: UnixMs(5),
             rows_max: 7,
         })),
-        write(Operation::Consume(Box::new(consume()))),
-        write(Consume { keep_value: true, ..consume() }.into()),
-        write(Operation::SeenOnce(SeenOnce {
+        write_request(Operation::Consume(Box::new(consume()))),
+        write_request(Consume { keep_value: true, ..consume() }.into()),
+        write_request(Operation::SeenOnce(SeenOnce {
             kind: kind(),
             issuer,
             key,
@@ -165,7 +165,7 @@ fn record_requests_round_trip() {
     }
 }
 
-fn view() -> RecordView {
+fn sample_record() -> RecordView {
     RecordView {
         kind: kind(),
         key: KeyDigest([1; 16]),
@@ -201,19 +201,19 @@ fn record_write_responses_round_trip() {
     let updated = received!(UpdateRecord by record::update_record: Done::RecordPut { version: 5 });
     assert_eq!(updated.outcome, Ok(5));
 
-    let found = Done::RecordFound(Box::new(view()));
-    let found = received!(LookUpRecord by record::look_up_record: found);
-    assert_eq!(found.outcome, Ok(view()));
+    let found_reply = Done::RecordFound(Box::new(sample_record()));
+    let found = received!(LookUpRecord by record::look_up_record: found_reply);
+    assert_eq!(found.outcome, Ok(sample_record()));
 
-    let deleted = Done::RecordDeleted { existed: true };
-    let deleted = received!(DeleteRecord by record::delete_record: deleted);
+    let deleted_reply = Done::RecordDeleted { existed: true };
+    let deleted = received!(DeleteRecord by record::delete_record: deleted_reply);
     assert_eq!(deleted.outcome, Ok(true));
 
-    let cut = received!(DeleteRecords by record::delete_records: Done::Cut);
-    assert_eq!(cut.outcome, Ok(()));
+    let deleted_by_index = received!(DeleteRecords by record::delete_records: Done::Cut);
+    assert_eq!(deleted_by_index.outcome, Ok(()));
 
-    let collected = Done::Collected { count: 3, more: true };
-    let collected = received!(CollectExpired by record::collect_expired: collected);
+    let collected_reply = Done::Collected { count: 3, more: true };
+    let collected = received!(CollectExpired by record::collect_expired: collected_reply);
     assert_eq!(collected.outcome, Ok(Collected { count: 3, more: true }));
 
     let done = Done::Consumed(Box::new(consumed.clone()));
@@ -223,17 +223,19 @@ fn record_write_responses_round_trip() {
 
 #[test]
 fn record_reads_and_page_tokens_round_trip() {
-    let read = mark(Position(5), None);
-    let decoded =
-        get_record::decode_response(round_trip(&get_record::encode_response(read, view())));
-    assert_eq!(decoded.expect("the response should decode").outcome, Ok(view()));
+    let read = read_mark(Position(5), None);
+    let decoded = get_record::decode_response(round_trip(&get_record::encode_response(
+        read,
+        sample_record(),
+    )));
+    assert_eq!(decoded.expect("the response should decode").outcome, Ok(sample_record()));
 
     let next = Some(KeyDigest([0x1f; 16]));
-    let page = RecordPage { records: vec![view()], next };
+    let page = RecordPage { records: vec![sample_record()], next };
     let decoded_page =
         find_records::decode_response(round_trip(&find_records::encode_response(read, page)));
     let page = decoded_page.expect("the response should decode").outcome.expect("a page");
-    assert_eq!(page.rows, [view()]);
+    assert_eq!(page.rows, [sample_record()]);
 
     // Sending the page token back must resume the listing at the same key.
     let tenant = samples::tenant();
@@ -253,7 +255,7 @@ fn record_reads_and_page_tokens_round_trip() {
 fn decode_mutated(
     mutate: impl FnOnce(&mut v1::PutRecordRequest),
 ) -> Result<CheckedRequest, Violation> {
-    let request = samples::request(&write(Operation::PutRecord(Box::new(put()))));
+    let request = samples::request(&write_request(Operation::PutRecord(Box::new(put()))));
     let Request::PutRecord(mut r) = request else { panic!("expected a PutRecord request") };
     mutate(&mut r);
     operation::decode(Some(Request::PutRecord(r)))
@@ -276,7 +278,7 @@ fn record_limits_are_inclusive() {
     let day = 24 * 60 * 60 * 1_000;
 
     // Values exactly at their limits are accepted.
-    for good in [
+    for result in [
         decode_mutated(|r| r.value = Bytes::from(vec![0; max])),
         decode_mutated(|r| r.index_keys = index_keys(limits::INDEX_KEYS_MAX)),
         decode_mutated(|r| r.preconditions = preconditions(limits::PRECONDITIONS_MAX)),
@@ -284,11 +286,11 @@ fn record_limits_are_inclusive() {
         decode_mutated(|r| r.lifetime_ms = Some(400 * day)),
         decode_mutated(|r| (r.lifetime_ms, r.roots) = (None, None)),
     ] {
-        assert!(good.is_ok(), "{good:?}");
+        assert!(result.is_ok(), "{result:?}");
     }
 
     // Invalid values are rejected, and the violation names the field.
-    for (bad, field) in [
+    for (result, field) in [
         (decode_mutated(|r| r.value = Bytes::from(vec![0; max + 1])), "value"),
         (decode_mutated(|r| r.index_keys = index_keys(limits::INDEX_KEYS_MAX + 1)), "index_keys"),
         (decode_mutated(|r| r.index_keys = vec![Bytes::from(vec![1; 15])]), "index_keys[0]"),
@@ -312,14 +314,14 @@ fn record_limits_are_inclusive() {
         (decode_mutated(|r| r.request = None), "request"),
         (decode_mutated(|r| r.when = Some(v1::put_record_request::When::Absent(false))), "absent"),
     ] {
-        let violation = bad.expect_err(field);
+        let violation = result.expect_err(field);
         assert!(violation.field.starts_with(field), "{violation} does not name {field}");
     }
 }
 
 #[test]
 fn digests_and_values_are_never_printed() {
-    let request = samples::request(&write(Operation::PutRecord(Box::new(put()))));
+    let request = samples::request(&write_request(Operation::PutRecord(Box::new(put()))));
     let printed = format!("{request:?}");
     // The sample's value is "value", and the digest in its precondition consists of 0x07 bytes.
     assert!(!printed.contains("value") && !printed.contains("\\x07"), "{printed}");

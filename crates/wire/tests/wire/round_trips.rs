@@ -17,7 +17,7 @@ use jeton_types::reply::{
     SweepProgress, TenantView,
 };
 use jeton_wire::answer::{IssuedTokenParts, MacKey, Revocation};
-use jeton_wire::operation::{self, Kind, mark};
+use jeton_wire::operation::{self, Kind, read_mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::revocation::revoke_where::{self, RevokeWhereResult};
@@ -26,7 +26,7 @@ use jeton_wire::token::rotate::Rotated as RotateOutcome;
 use jeton_wire::token::{get_family, validate};
 use jeton_wire::{Failure, admin};
 
-use crate::arrival::{done, pipeline_round_trip, received, round_trip};
+use crate::arrival::{encode_success, pipeline_round_trip, received, round_trip};
 use crate::samples;
 
 #[test]
@@ -48,7 +48,7 @@ fn revocation_progress_and_dry_run_round_trip() {
     };
 
     for view in [view.clone(), RevocationView { sweep: None, ..view }] {
-        let response = get_revocation::encode_response(mark(Position(10), None), &view);
+        let response = get_revocation::encode_response(read_mark(Position(10), None), &view);
         let decoded = get_revocation::decode_response(round_trip(&response)).expect("well formed");
         assert_eq!((decoded.position, decoded.outcome), (Position(10), Ok(view)));
     }
@@ -62,7 +62,7 @@ fn revocation_progress_and_dry_run_round_trip() {
         others_exact: true,
     };
 
-    let response = revoke_where::encode_dry_run_response(mark(Position(10), None), count);
+    let response = revoke_where::encode_dry_run_response(read_mark(Position(10), None), count);
     let decoded = revoke_where::decode_response(round_trip(&response)).expect("well formed");
     assert_eq!(decoded.outcome.expect("no refusal").matched, Some(count));
 }
@@ -82,11 +82,11 @@ fn revoked_by(cause: RevocationCause) -> RevokedBy {
     RevokedBy { cause, position: Position(40), at: UnixMs(4), reason: Some("stolen".into()) }
 }
 
-fn revoked() -> Refusal {
+fn cutoff_refusal() -> Refusal {
     Refusal::Revoked(revoked_by(RevocationCause::Cutoff))
 }
 
-fn reused() -> Refusal {
+fn reuse_refusal() -> Refusal {
     Refusal::Reused(Reuse {
         class: ReuseClass::Ancestor,
         age: Some(DurationMs(9)),
@@ -101,12 +101,12 @@ fn reused() -> Refusal {
 fn refusals() -> Vec<Refusal> {
     vec![
         Refusal::NotFound,
-        revoked(),
+        cutoff_refusal(),
         Refusal::Expired { absolute: UnixMs(5), idle: UnixMs(4) },
         Refusal::ClientMismatch,
         Refusal::BindingMismatch,
         Refusal::Integrity { head: Generation(3) },
-        reused(),
+        reuse_refusal(),
         Refusal::StaleRequest,
         Refusal::NameReused,
         Refusal::AlreadyExists,
@@ -140,8 +140,9 @@ fn refusals() -> Vec<Refusal> {
 fn every_refusal_round_trips_for_every_operation() {
     for refusal in refusals() {
         for kind in Kind::ALL {
-            let at = mark(Position(99), Some(DurationMs(3)));
-            let response = operation::refuse(*kind, at, refusal.clone()).expect("the refusal should encode");
+            let at = read_mark(Position(99), Some(DurationMs(3)));
+            let response =
+                operation::refuse(*kind, at, refusal.clone()).expect("the refusal should encode");
             let (response_kind, pb) = operation::outcome(&response).expect("no failure");
             assert_eq!((response_kind, pb.is_some()), (*kind, true), "{refusal:?}");
             let decoded = samples::refusal(pipeline_round_trip(response)).expect("well formed");
@@ -152,8 +153,9 @@ fn every_refusal_round_trips_for_every_operation() {
 
 #[test]
 fn refusal_carries_its_position() {
-    let at = mark(Position(99), Some(DurationMs(3)));
-    let refuse = |kind| operation::refuse(kind, at, Refusal::NotFound).expect("the refusal should encode");
+    let at = read_mark(Position(99), Some(DurationMs(3)));
+    let refuse =
+        |kind| operation::refuse(kind, at, Refusal::NotFound).expect("the refusal should encode");
     let Response::Touch(touch) = refuse(Kind::Touch) else { panic!("unexpected response") };
     assert_eq!(touch.position, 99);
     let Response::GetLock(lock) = refuse(Kind::GetLock) else { panic!("unexpected response") };
@@ -207,7 +209,7 @@ fn rotation_responses_round_trip_with_mac_and_seal() {
     let adopted = Adopted { rotated: opaque.clone(), origin_match };
     let adopt_outcome = rotate(Done::Adopted(adopted), None);
     assert_eq!(adopt_outcome, Ok(RotateOutcome::Adopted(IssuedTokenParts { key: None, ..token })));
-    assert!(done(Kind::Rotate, Done::Rotated(opaque), Some(&mac)).is_err());
+    assert!(encode_success(Kind::Rotate, Done::Rotated(opaque), Some(&mac)).is_err());
 
     let superseded = rotate(Done::Superseded { head: Generation(50) }, None);
     assert_eq!(superseded, Ok(RotateOutcome::Superseded { head: Generation(50) }));
@@ -263,10 +265,10 @@ fn family_and_revocation_responses_round_trip() {
         assert_eq!(by_jti.outcome, Ok(expected));
     }
 
-    let place = StatusPlace { uri: "https://j/t/acme/status-lists/3".into(), index: 9 };
-    let done = Done::AccessTokenTracked(Box::new(place.clone()));
+    let status_entry = StatusPlace { uri: "https://j/t/acme/status-lists/3".into(), index: 9 };
+    let done = Done::AccessTokenTracked(Box::new(status_entry.clone()));
     let tracked = received!(TrackAccessToken by revocation::track_access_token: done);
-    assert_eq!(tracked.outcome, Ok(place));
+    assert_eq!(tracked.outcome, Ok(status_entry));
 
     let sent = received!(SendSignal by revocation::send_signal: Done::SignalSent);
     assert_eq!(sent.outcome, Ok(()));
@@ -281,11 +283,12 @@ fn native_token_without_mac_is_an_internal_error() {
         expires_at: UnixMs(1),
         idle_expires_at: UnixMs(1),
     };
-    let failure = done(Kind::Rotate, Done::Rotated(rotated), None).expect_err("a native token requires a MAC");
+    let failure = encode_success(Kind::Rotate, Done::Rotated(rotated), None)
+        .expect_err("a native token requires a MAC");
     assert_eq!(failure.reason, "INTERNAL");
 }
 
-pub fn view(dead: Option<Refusal>) -> FamilyView {
+pub fn sample_family(dead: Option<Refusal>) -> FamilyView {
     FamilyView {
         family: FamilyId([7; 16]),
         subject: samples::subject(),
@@ -316,8 +319,8 @@ pub fn view(dead: Option<Refusal>) -> FamilyView {
 
 #[test]
 fn family_reads_round_trip_with_position_and_age() {
-    let read = mark(Position(12), Some(DurationMs(15)));
-    for family in [view(None), view(Some(revoked()))] {
+    let read = read_mark(Position(12), Some(DurationMs(15)));
+    for family in [sample_family(None), sample_family(Some(cutoff_refusal()))] {
         let response = validate::encode_response(read, family.clone()).expect("a response");
         let active = validate::decode_response(round_trip(&response)).expect("well formed");
         let response = get_family::encode_response(read, family.clone()).expect("a response");
@@ -337,11 +340,11 @@ fn responses_preserve_stored_control_characters() {
     let family = FamilyView {
         ip: Some("::1\t".into()),
         attributes: vec![("a\nb".into(), "1".into())],
-        ..view(Some(Refusal::Revoked(by)))
+        ..sample_family(Some(Refusal::Revoked(by)))
     };
 
-    let response =
-        get_family::encode_response(mark(Position(1), None), family.clone()).expect("a response");
+    let response = get_family::encode_response(read_mark(Position(1), None), family.clone())
+        .expect("a response");
     let decoded = get_family::decode_response(round_trip(&response)).expect("well formed");
     assert_eq!(decoded.outcome, Ok(family));
 }
@@ -363,7 +366,7 @@ fn access_verdicts_round_trip() {
     ];
 
     let answers: Vec<_> = denial_reasons.into_iter().map(denied).chain([Access::Active]).collect();
-    let response = check_access::encode_response(mark(Position(12), None), answers.clone());
+    let response = check_access::encode_response(read_mark(Position(12), None), answers.clone());
     let decoded = check_access::decode_response(round_trip(&response)).expect("well formed");
     assert_eq!((decoded.position, decoded.age, decoded.outcome), (Position(12), None, Ok(answers)));
 }

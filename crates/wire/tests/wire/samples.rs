@@ -62,7 +62,7 @@ pub fn binding() -> Binding {
     Binding { jkt: Some("0ZcOCORZNYy-DWpqq30jZyJGHTN0d2HglBV3uiguA4I".into()), x5t_s256: None }
 }
 
-fn write(operation: Operation, mac: Option<Mac>) -> CheckedRequest {
+fn write_request(operation: Operation, mac: Option<Mac>) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(250) };
     let command = Command { tenant: Some(tenant()), request: Some(request), operation };
     CheckedRequest::Write(Write { command, mac, part_macs: Vec::new() })
@@ -78,7 +78,7 @@ pub fn rotate() -> CheckedRequest {
         binding: binding(),
         origin: Origin { device: Some(device()), ip: Some("2001:db8::1".into()) },
     };
-    write(Operation::Rotate(Box::new(rotate)), Some(Mac([13; 16])))
+    write_request(Operation::Rotate(Box::new(rotate)), Some(Mac([13; 16])))
 }
 
 pub fn create_family() -> CheckedRequest {
@@ -112,7 +112,7 @@ pub fn create_family() -> CheckedRequest {
         issued_at: Some(UnixMs(0)),
         ..CreateFamily::new(FamilyId([7; 16]), SecretDigest([9; 16]), subject(), client())
     };
-    write(create.into(), None)
+    write_request(create.into(), None)
 }
 
 pub fn update_family() -> CheckedRequest {
@@ -123,7 +123,7 @@ pub fn update_family() -> CheckedRequest {
         payload: None,
         grace: Some(DurationMs(10).into()),
     };
-    write(Operation::UpdateFamily(Box::new(update)), None)
+    write_request(Operation::UpdateFamily(Box::new(update)), None)
 }
 
 pub fn validate() -> CheckedRequest {
@@ -155,7 +155,7 @@ pub fn revoke_where(whole_tenant: bool) -> CheckedRequest {
     };
     let reason = Some("stolen".into());
     let revoke = RevokeWhere { matching, except: Except::default(), reason, all_users: false };
-    write(Operation::RevokeWhere(Box::new(revoke)), None)
+    write_request(Operation::RevokeWhere(Box::new(revoke)), None)
 }
 
 fn criteria() -> Criteria {
@@ -174,13 +174,13 @@ fn except() -> Except {
 
 pub fn revoke_by_predicate() -> CheckedRequest {
     let revoke = RevokeWhere { matching: criteria(), except: except(), ..RevokeWhere::default() };
-    write(Operation::RevokeWhere(Box::new(revoke)), None)
+    write_request(Operation::RevokeWhere(Box::new(revoke)), None)
 }
 
 pub fn revoke_grant() -> CheckedRequest {
     let grant = GrantId::new("grant-1").expect("a good id");
     let revoke = RevokeGrant { grant, reason: Some("withdrawn".into()) };
-    write(Operation::RevokeGrant(revoke), None)
+    write_request(Operation::RevokeGrant(revoke), None)
 }
 
 pub fn dry_run() -> CheckedRequest {
@@ -194,14 +194,14 @@ pub fn get_revocation() -> CheckedRequest {
     CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
-pub fn opaque() -> Presented {
+pub fn opaque_token() -> Presented {
     Presented::Opaque(SecretDigest([21; 16]))
 }
 
 /// Returns a request that rotates an opaque token with `Losers::Adopt` and without a seal.
 pub fn adopt() -> CheckedRequest {
     let rotate = Rotate {
-        token: opaque(),
+        token: opaque_token(),
         successor: SecretDigest([22; 16]),
         seal: Bytes::new(),
         losers: Losers::Adopt,
@@ -209,7 +209,7 @@ pub fn adopt() -> CheckedRequest {
         binding: Binding::default(),
         origin: Origin::default(),
     };
-    write(Operation::Rotate(Box::new(rotate)), None)
+    write_request(Operation::Rotate(Box::new(rotate)), None)
 }
 
 fn get_family_by_token(token: Presented, mac: Option<Mac>) -> CheckedRequest {
@@ -217,7 +217,7 @@ fn get_family_by_token(token: Presented, mac: Option<Mac>) -> CheckedRequest {
     CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
-pub fn families() -> FamilyQuery {
+pub fn family_query() -> FamilyQuery {
     FamilyQuery {
         subject: Some(subject()),
         client: Some(client()),
@@ -231,7 +231,7 @@ pub fn families() -> FamilyQuery {
 
 pub fn list_families() -> CheckedRequest {
     let after = FamilyCursor { created: Position(u64::MAX - 1), family: FamilyId([7; 16]) };
-    let page = FamilyPageQuery { query: families(), after: Some(after), families_max: 1_000 };
+    let page = FamilyPageQuery { query: family_query(), after: Some(after), families_max: 1_000 };
     let query = Query::Families(page);
     CheckedRequest::Read(Read {
         tenant: tenant(),
@@ -241,7 +241,7 @@ pub fn list_families() -> CheckedRequest {
 }
 
 pub fn count_families() -> CheckedRequest {
-    let query = Query::FamilyCount(families());
+    let query = Query::FamilyCount(family_query());
     CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
@@ -251,7 +251,7 @@ pub fn revoke_access_token() -> CheckedRequest {
         client: client(),
         expires_at: Some(UnixMs(60_000)),
     };
-    write(Operation::RevokeAccessToken(revoke), None)
+    write_request(Operation::RevokeAccessToken(revoke), None)
 }
 
 pub fn track_access_token() -> CheckedRequest {
@@ -262,7 +262,7 @@ pub fn track_access_token() -> CheckedRequest {
         ..AccessClaims::default()
     };
     let track = TrackAccessToken { claims, expires_at: Some(UnixMs(60_000)) };
-    write(Operation::TrackAccessToken(Box::new(track)), None)
+    write_request(Operation::TrackAccessToken(Box::new(track)), None)
 }
 
 pub fn send_signal() -> CheckedRequest {
@@ -272,11 +272,11 @@ pub fn send_signal() -> CheckedRequest {
         event: signal::event_type("credential-change").expect("a known event"),
         details: r#"{"credential_type":"password","change_type":"update"}"#.into(),
     };
-    write(Operation::SendSignal(Box::new(signal)), None)
+    write_request(Operation::SendSignal(Box::new(signal)), None)
 }
 
 pub fn check_access() -> CheckedRequest {
-    let all = AccessClaims {
+    let all_claims = AccessClaims {
         jti: Some(Jti::new("jti-1").expect("a good id")),
         subject: Some(subject()),
         client: Some(client()),
@@ -286,7 +286,7 @@ pub fn check_access() -> CheckedRequest {
         position: Some(Position(0)),
         issued_at: Some(UnixMs(5)),
     };
-    let query = Query::Access(vec![all, AccessClaims::default()]);
+    let query = Query::Access(vec![all_claims, AccessClaims::default()]);
     CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
@@ -302,7 +302,7 @@ pub fn create_session() -> CheckedRequest {
         authenticated_at: Some(Position(77)),
         proof: Some(proof()),
     };
-    write(create.into(), None)
+    write_request(create.into(), None)
 }
 
 fn proof() -> Proof {
@@ -319,21 +319,21 @@ pub fn touch_session() -> CheckedRequest {
         client: Some(client()),
         proof: Some(Proof { at: None, context: None, ..proof() }),
     };
-    write(touch.into(), None)
+    write_request(touch.into(), None)
 }
 
 pub fn end_session() -> CheckedRequest {
     let reason = Some("by the user".into());
-    write(Operation::EndSession(EndSession { session: session(), reason }), None)
+    write_request(Operation::EndSession(EndSession { session: session(), reason }), None)
 }
 
 pub fn suspend(what: Suspendable) -> CheckedRequest {
-    write(Operation::Suspend(Suspend { what, reason: Some("fraud".into()) }), None)
+    write_request(Operation::Suspend(Suspend { what, reason: Some("fraud".into()) }), None)
 }
 
 pub fn reauthenticate() -> CheckedRequest {
     let require = RequireReauthentication { subject: subject(), reason: None };
-    write(Operation::RequireReauthentication(require), None)
+    write_request(Operation::RequireReauthentication(require), None)
 }
 
 fn linearizable_read(query: Query) -> CheckedRequest {
@@ -369,10 +369,13 @@ pub fn all() -> Vec<CheckedRequest> {
         get_family(),
         list_families(),
         adopt(),
-        get_family_by_token(opaque(), None),
+        get_family_by_token(opaque_token(), None),
         get_family_by_token(token().into(), mac),
-        write(Operation::Touch(Touch { token: opaque() }), None),
-        write(Operation::RevokeToken(RevokeToken { token: opaque(), client: client() }), None),
+        write_request(Operation::Touch(Touch { token: opaque_token() }), None),
+        write_request(
+            Operation::RevokeToken(RevokeToken { token: opaque_token(), client: client() }),
+            None,
+        ),
         count_families(),
         revoke_where(false),
         revoke_where(true),
@@ -393,11 +396,17 @@ pub fn all() -> Vec<CheckedRequest> {
         suspend(Suspendable::Subject(subject())),
         suspend(Suspendable::Client(client())),
         suspend(Suspendable::Family(FamilyId([7; 16]))),
-        write(Operation::Resume(Resume { what: Suspendable::Tenant }), None),
+        write_request(Operation::Resume(Resume { what: Suspendable::Tenant }), None),
         reauthenticate(),
-        write(Operation::Touch(Touch { token: token().into() }), mac),
-        write(Operation::RevokeToken(RevokeToken { token: token().into(), client: client() }), mac),
-        write(Operation::RevokeFamily(RevokeFamily { family: FamilyId([7; 16]), reason }), None),
+        write_request(Operation::Touch(Touch { token: token().into() }), mac),
+        write_request(
+            Operation::RevokeToken(RevokeToken { token: token().into(), client: client() }),
+            mac,
+        ),
+        write_request(
+            Operation::RevokeFamily(RevokeFamily { family: FamilyId([7; 16]), reason }),
+            None,
+        ),
     ]
     .into_iter()
     .chain(crate::locks::all())
@@ -522,9 +531,9 @@ fn encode_read(Read { tenant, query, consistency }: &Read) -> Request {
         Query::Matching(revoke) => {
             Request::RevokeWhere(revocation::revoke_where::encode_dry_run(tenant, revoke))
         }
-        Query::Revocation(at) => {
-            Request::GetRevocation(revocation::get_revocation::encode_request(tenant, *at, level))
-        }
+        Query::Revocation(position) => Request::GetRevocation(
+            revocation::get_revocation::encode_request(tenant, *position, level),
+        ),
         Query::Record { kind, by, include_suspended } => {
             let request =
                 record::get_record::encode_request(tenant, kind, by, *include_suspended, level);

@@ -9,14 +9,14 @@ use jeton_types::reply::{
     SessionTouched, SessionView,
 };
 use jeton_wire::answer::{Page, Revocation};
-use jeton_wire::operation::mark;
+use jeton_wire::operation::read_mark;
 use jeton_wire::session::end_session::SessionEnded as Ended;
 use jeton_wire::session::{self, get_session, list_session_clients, list_sessions};
 
 use crate::arrival::{received, round_trip};
 use crate::samples;
 
-fn revoked() -> Refusal {
+fn session_ended_refusal() -> Refusal {
     let cause = RevocationCause::Session;
     let position = Position(4);
     Refusal::Revoked(RevokedBy { cause, position, at: UnixMs(5), reason: None })
@@ -62,7 +62,7 @@ fn suspension_responses_round_trip() {
     assert_eq!(decoded.outcome, Ok(()));
 }
 
-fn view(dead: Option<Refusal>) -> SessionView {
+fn sample_session(dead: Option<Refusal>) -> SessionView {
     SessionView {
         session: samples::session(),
         subject: samples::subject(),
@@ -84,10 +84,12 @@ fn view(dead: Option<Refusal>) -> SessionView {
 
 #[test]
 fn session_reads_round_trip_with_position_and_age() {
-    let read = mark(Position(12), Some(DurationMs(15)));
+    let read = read_mark(Position(12), Some(DurationMs(15)));
     // Stored attributes must round-trip even if they contain control characters.
-    let with_newline = SessionView { attributes: vec![("a\nb".into(), "2".into())], ..view(None) };
-    for view in [view(None), view(Some(revoked())), with_newline] {
+    let with_newline =
+        SessionView { attributes: vec![("a\nb".into(), "2".into())], ..sample_session(None) };
+    for view in [sample_session(None), sample_session(Some(session_ended_refusal())), with_newline]
+    {
         let response = get_session::encode_response(read, view.clone()).expect("a response");
         let decoded = get_session::decode_response(round_trip(&response)).expect("well formed");
         assert_eq!(
@@ -97,11 +99,11 @@ fn session_reads_round_trip_with_position_and_age() {
         assert_eq!(decoded.outcome, Ok(view));
     }
 
-    let page = Rows { rows: vec![view(None)], next: Some(samples::session()) };
+    let page = Rows { rows: vec![sample_session(None)], next: Some(samples::session()) };
     let response = list_sessions::encode_response(read, page).expect("a response");
     let decoded = list_sessions::decode_response(round_trip(&response)).expect("well formed");
     let next = Some(session::encode_page_token(samples::session().as_str()));
-    assert_eq!(decoded.outcome, Ok(Page { rows: vec![view(None)], next }));
+    assert_eq!(decoded.outcome, Ok(Page { rows: vec![sample_session(None)], next }));
 
     let page = Rows { rows: vec![samples::client()], next: None };
     let response = list_session_clients::encode_response(read, page);
@@ -112,7 +114,7 @@ fn session_reads_round_trip_with_position_and_age() {
 
 #[test]
 fn payloads_of_sessions_are_not_printed() {
-    let secret = SessionView { payload: Bytes::from_static(b"planted"), ..view(None) };
-    let response = get_session::encode_response(mark(Position(1), None), secret);
+    let secret = SessionView { payload: Bytes::from_static(b"planted"), ..sample_session(None) };
+    let response = get_session::encode_response(read_mark(Position(1), None), secret);
     assert!(!format!("{response:?}").contains("planted"));
 }

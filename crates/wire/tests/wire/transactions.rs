@@ -22,13 +22,13 @@ use crate::{records, samples};
 /// Returns every operation that can be part of a transaction, and the MACs that they present.
 fn parts() -> (Vec<Part>, Vec<Option<Mac>>) {
     let all = samples::all().into_iter().chain(records::all());
-    let mut rotated = false;
+    let mut has_rotation = false;
     let all = all.filter_map(|sample| {
         let CheckedRequest::Write(write) = sample else { return None };
         let part = Part::try_from(write.command.operation).ok()?;
         // A transaction may rotate a family only once.
         let is_second_rotation =
-            matches!(&part, Part::Rotate(_)) && std::mem::replace(&mut rotated, true);
+            matches!(&part, Part::Rotate(_)) && std::mem::replace(&mut has_rotation, true);
         (!is_second_rotation).then_some((part, write.mac))
     });
     all.unzip()
@@ -46,7 +46,7 @@ fn comparisons() -> Vec<Comparison> {
     ]
 }
 
-pub fn all() -> CheckedRequest {
+pub fn sample_transaction() -> CheckedRequest {
     let (then, part_macs) = parts();
     // The `otherwise` branch repeats the first operation, so its MAC is repeated too.
     let otherwise = vec![then[0].clone()];
@@ -59,7 +59,7 @@ pub fn all() -> CheckedRequest {
 }
 
 fn request() -> v1::TransactRequest {
-    match samples::request(&all()) {
+    match samples::request(&sample_transaction()) {
         Request::Transact(request) => request,
         other => panic!("expected a Transact request: {other:?}"),
     }
@@ -73,13 +73,13 @@ fn decode(request: v1::TransactRequest) -> Result<CheckedRequest, Violation> {
 fn every_transaction_operation_round_trips() {
     let names: std::collections::BTreeSet<_> = parts().0.iter().map(Part::name).collect();
     assert_eq!(names.len(), 14, "{names:?}");
-    assert_eq!(decode(request()).expect("valid"), all());
+    assert_eq!(decode(request()).expect("valid"), sample_transaction());
 }
 
 #[test]
-fn presented_returns_only_native_tokens() {
-    let CheckedRequest::Write(write) = all() else { panic!("expected a write") };
-    let presented: Vec<_> = write.presented().collect();
+fn presented_tokens_of_a_transaction_exclude_opaque_tokens() {
+    let CheckedRequest::Write(write) = sample_transaction() else { panic!("expected a write") };
+    let presented: Vec<_> = write.presented_tokens().collect();
     assert_eq!(presented.len(), 3, "a rotation, a touch, and the rotation of the other branch");
     assert!(presented.iter().all(|(token, mac)| {
         matches!(token, Presented::Native(_)) && **mac.as_ref().expect("a mac") == Mac([13; 16])
@@ -102,7 +102,7 @@ fn violation_has_the_full_field_path() {
         }
     }
 
-    fn compare(r: &mut v1::TransactRequest, index: usize, holds: v1::comparison::Holds) {
+    fn set_comparison(r: &mut v1::TransactRequest, index: usize, holds: v1::comparison::Holds) {
         r.compare[index].holds = Some(holds);
     }
 
@@ -136,15 +136,19 @@ fn violation_has_the_full_field_path() {
     );
 
     assert_eq!(
-        invalid_field(|r| compare(r, 0, Holds::RecordVersion(v1::RecordAtVersion::default()))),
+        invalid_field(|r| set_comparison(
+            r,
+            0,
+            Holds::RecordVersion(v1::RecordAtVersion::default())
+        )),
         "compare[0].record_version.kind"
     );
     assert_eq!(
-        invalid_field(|r| compare(r, 1, Holds::FamilyAlive(Bytes::from_static(b"short")))),
+        invalid_field(|r| set_comparison(r, 1, Holds::FamilyAlive(Bytes::from_static(b"short")))),
         "compare[1].family_alive"
     );
     assert_eq!(
-        invalid_field(|r| compare(r, 4, Holds::LockHeld(v1::HeldLock::default()))),
+        invalid_field(|r| set_comparison(r, 4, Holds::LockHeld(v1::HeldLock::default()))),
         "compare[4].lock_held.lock"
     );
 
@@ -221,7 +225,9 @@ fn operation_responses_keep_their_order_and_macs() {
     let done = outcome.expect("the transaction should not be refused");
     assert_eq!(done.unmet, Some(4));
 
-    let BranchResult::Committed(answers) = done.ran else { panic!("the transaction should commit") };
+    let BranchResult::Committed(answers) = done.ran else {
+        panic!("the transaction should commit")
+    };
     assert!(matches!(&answers[0], PartAnswer::PutRecord(put) if put.outcome == Ok(5)));
 
     let PartAnswer::Rotate(WriteOutcome { position, outcome }) = &answers[1] else {
@@ -242,7 +248,9 @@ fn aborted_transaction_reports_the_failed_operation() {
 
     for outcome in [Err(Refusal::ClientMismatch), Ok(Done::Superseded { head: Generation(4) })] {
         let done = round_trip_response(stopped(reply(99, outcome.clone())), &kinds, &[]).outcome;
-        let BranchResult::Aborted { operation, answer } = done.expect("the transaction should be evaluated").ran else {
+        let BranchResult::Aborted { operation, answer } =
+            done.expect("the transaction should be evaluated").ran
+        else {
             panic!("the transaction should be aborted")
         };
         assert_eq!(operation, 1);

@@ -67,13 +67,13 @@ fn repeated_requests(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
     let rng = &setup.rng;
     let mut requests = Vec::new();
     for command in sample(setup, commands) {
-        let many = |count| command.with_key_prefix(rng.text(2)).numbered(count);
+        let repeated = |count| command.with_key_prefix(rng.text(2)).numbered(count);
         for count in rng.sizes_up_to(command.times_max()) {
             // `INCR` makes the transaction a write, so it enters the log and every node applies it.
-            requests.push(line("INCR n").then(&many(count)).transaction().request());
+            requests.push(line("INCR n").then(&repeated(count)).transaction().request());
         }
 
-        requests.push(many(rng.scaled(rng.near(BULK_COUNT / 4))).request());
+        requests.push(repeated(rng.scaled(rng.near(BULK_COUNT / 4))).request());
     }
     requests
 }
@@ -125,8 +125,8 @@ pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds short `SETRANGE` commands, each of which creates a value of almost the maximum size.
 pub async fn setrange(setup: &Setup<'_>) -> Result<Flood> {
-    let last = setup.rng.near(KEY_VALUE_BYTES_MAX - 1);
-    Ok(repeated_requests(setup, &[line(format!("SETRANGE %%##### {last} x"))]).into())
+    let last_offset = setup.rng.near(KEY_VALUE_BYTES_MAX - 1);
+    Ok(repeated_requests(setup, &[line(format!("SETRANGE %%##### {last_offset} x"))]).into())
 }
 
 /// Builds unions, intersections and differences of maximum-size sets, most of which are stored.

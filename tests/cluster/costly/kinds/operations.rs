@@ -155,11 +155,11 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
 
     let mut calls = Vec::new();
     for count in setup.rng.sizes_up_to(TRANSACTION_OPERATIONS_MAX) {
-        let all = |build: &dyn Fn(Value) -> Value| -> Vec<Value> {
+        let for_each_record = |build: &dyn Fn(Value) -> Value| -> Vec<Value> {
             (0..count).map(|index| build(json!({"kind": kind, "key": id(index)}))).collect()
         };
-        let compare = all(&|record_id| json!({"recordExists": record_id}));
-        let updates = all(
+        let compare = for_each_record(&|record_id| json!({"recordExists": record_id}));
+        let updates = for_each_record(
             &|record_id| json!({"updateRecord": merge(record_id, json!({"lifetimeMs": HOUR_MS}))}),
         );
         calls.push(("Transact", json!({"compare": compare, "then": updates})));
@@ -188,13 +188,13 @@ pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
     let evict = json!({"createFamily": capped("SCOPE_SUBJECT_CLIENT", "POLICY_EVICT_OLDEST")});
     // Consuming a missing record aborts the transaction.
     let missing = json!({"consume": {"record": {"kind": "none", "key": id(0)}}});
-    let few = json!({"subject": setup.subject()});
+    let small_subject = json!({"subject": setup.subject()});
 
     let calls = [
         ("CreateFamily", capped("SCOPE_SUBJECT", "POLICY_DENY")),
         ("CreateFamily", capped("SCOPE_SUBJECT_CLIENT", "POLICY_DENY")),
         ("Transact", json!({"then": [evict, missing]})),
-        ("CreateFamily", merge(capped("SCOPE_SUBJECT", "POLICY_EVICT_OLDEST"), few)),
+        ("CreateFamily", merge(capped("SCOPE_SUBJECT", "POLICY_EVICT_OLDEST"), small_subject)),
     ];
     Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
@@ -263,14 +263,14 @@ pub async fn collect(setup: &Setup<'_>) -> Result<Flood> {
     setup.repeat(setup.rng.scaled(400), "PutRecord", expired).await?;
     setup.repeat(setup.rng.scaled(CUT_ROWS_MAX as usize), "PutRecord", lasting).await?;
 
-    let cuts =
+    let deletions =
         (0..TRANSACTION_OPERATIONS_MAX).map(|index| json!({"kind": kind, "indexKey": id(index)}));
-    let cuts: Vec<_> = cuts.map(|cut| json!({"deleteRecords": cut})).collect();
+    let deletions: Vec<_> = deletions.map(|deletion| json!({"deleteRecords": deletion})).collect();
     let calls = [
         ("CollectExpired", json!({"kind": kind, "beforeUnixMs": 1_u64 << 42})),
         ("DeleteRecords", json!({"kind": kind, "indexKey": id(0)})),
         ("FindRecords", json!({"kind": kind, "indexKey": id(1)})),
-        ("Transact", json!({"then": cuts})),
+        ("Transact", json!({"then": deletions})),
     ];
     Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
@@ -332,13 +332,13 @@ pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
 /// families.
 pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
-    let mut last = json!("");
+    let mut last_family = json!("");
     for _ in 0..setup.rng.scaled(PARENTS_MAX) {
-        let child = merge(large.clone(), json!({"parentFamilyId": last}));
-        last = setup.call("CreateFamily", child).await?["created"]["familyId"].take();
+        let child = merge(large.clone(), json!({"parentFamilyId": last_family}));
+        last_family = setup.call("CreateFamily", child).await?["created"]["familyId"].take();
     }
 
-    let claims = json!({"jti": "j", "client": "web", "subject": "s", "familyId": last});
+    let claims = json!({"jti": "j", "client": "web", "subject": "s", "familyId": last_family});
     let counts = setup.rng.sizes_up_to(ACCESS_CHECKS_MAX).into_iter();
     let calls = counts.map(|count| ("CheckAccess", json!({"tokens": vec![&claims; count]})));
     Ok(setup.calls(256, calls)?.into())

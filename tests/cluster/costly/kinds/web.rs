@@ -42,13 +42,13 @@ fn hex(bytes: &[u8]) -> String {
 /// Returns the node flags that configure the costly tenant's OAuth clients. Writes their keys to
 /// `dir`.
 pub fn flags(dir: &Path) -> Result<Vec<String>> {
-    let x = URL_SAFE_NO_PAD.encode(signing_key()?.public_key());
+    let public_key = URL_SAFE_NO_PAD.encode(signing_key()?.public_key());
     // Make up an RSA modulus without a private key. An invalid signature is as expensive to verify
     // as a valid one.
-    let n = URL_SAFE_NO_PAD.encode([0xd7; RSA_BYTES]);
+    let modulus = URL_SAFE_NO_PAD.encode([0xd7; RSA_BYTES]);
     let keys = json!({"keys": [
-        {"kid": "EdDSA", "kty": "OKP", "crv": "Ed25519", "x": x},
-        {"kid": "RS256", "kty": "RSA", "n": n, "e": "AQAB"},
+        {"kid": "EdDSA", "kty": "OKP", "crv": "Ed25519", "x": public_key},
+        {"kid": "RS256", "kty": "RSA", "n": modulus, "e": "AQAB"},
     ]});
     let file = dir.join("keys.json");
     std::fs::write(&file, keys.to_string())?;
@@ -143,10 +143,10 @@ pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
     for token in [refresh, reference] {
         // Fill the rest of the form with 31 parameters of percent-encoded text.
         let capacity = (FORM_BYTES_MAX - token.len() - 6) / 31 - 5;
-        let others: String =
+        let padding: String =
             (1..32).map(|index| format!("&p{index}={}", "%61".repeat(capacity / 3))).collect();
         for headers in [basic_auth_header(), basic_auth_header() + ACCEPT_JWT_HEADER] {
-            requests.push(form("introspect", &headers, format!("token={token}{others}")));
+            requests.push(form("introspect", &headers, format!("token={token}{padding}")));
         }
     }
 

@@ -18,11 +18,12 @@ impl Copier<'_> {
     /// Saves a journal entry for each key that is about to be copied for the first time, so that a
     /// crash can't leave a copy that the journal doesn't list.
     pub(super) async fn record_intents(&mut self, changes: &[Change<'_>]) -> Result<()> {
-        let is_new =
-            |change: &&Change<'_>| change.old.state == CopyState::Missing && change.old.pass == 0;
+        let is_new = |change: &&Change<'_>| {
+            change.old.state == CopyState::Missing && change.old.last_seen_pass == 0
+        };
         for Change { key, value, subject, old } in changes.iter().filter(is_new) {
-            let subject = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
-            let copy = KnownKey { value: *value, subject, copy_expiry: key.expiry, ..*old };
+            let subject_hash = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
+            let copy = KnownKey { value: *value, subject_hash, copy_expiry: key.expiry, ..*old };
             self.journal.record(&key.name, self.copy_record(&copy, Stage::Intended));
         }
 
@@ -32,7 +33,7 @@ impl Copier<'_> {
     /// Updates the journal with the result of copying each key of the page.
     pub(super) fn record_copies(&mut self, page: &Page) {
         for Key { name, .. } in &page.keys {
-            match self.known.get(name) {
+            match self.known_keys.get(name) {
                 Some(key) if key.state == CopyState::Missing => {
                     self.journal.advance(name, Stage::Intended, Stage::Refused);
                 }
@@ -54,7 +55,7 @@ impl Copier<'_> {
         CopyRecord {
             stage,
             value: key.value,
-            subject: key.subject,
+            subject: key.subject_hash,
             expiry,
             incarnation: self.incarnation(key.shard),
         }
@@ -79,16 +80,17 @@ impl Copier<'_> {
         page: &Page,
         counts: &mut PassCounts,
     ) -> Result<()> {
-        let new = page.keys.iter().filter(|key| !self.known.contains_key(&key.name));
-        let mut journaled: Vec<_> =
-            new.filter_map(|key| Some((key, self.journal.mark_seen(&key.name)?))).collect();
+        let unknown_keys = page.keys.iter().filter(|key| !self.known_keys.contains_key(&key.name));
+        let mut journaled: Vec<_> = unknown_keys
+            .filter_map(|key| Some((key, self.journal.mark_seen(&key.name)?)))
+            .collect();
         self.adopt_copies(&mut journaled).await?;
 
         let names: Vec<_> = journaled.iter().map(|(key, _)| &key.name).collect();
-        let copies = self.target.has_keys(&names).await?;
-        for ((key, old), has_copy) in journaled.into_iter().zip(copies) {
-            if let Some(known) = self.resume(key, page.shard, old, has_copy, counts) {
-                self.known.insert(key.name.clone(), known);
+        let copy_exists = self.target.has_keys(&names).await?;
+        for ((key, old), has_copy) in journaled.into_iter().zip(copy_exists) {
+            if let Some(known) = self.reconcile_key(key, page.shard, old, has_copy, counts) {
+                self.known_keys.insert(key.name.clone(), known);
             }
         }
         Ok(())
@@ -97,7 +99,7 @@ impl Copier<'_> {
     /// Assigns an owner to each copy that was written before a `redis_subjects` rule matched it.
     /// Uses `JETON.ADOPT`, which leaves the value unchanged.
     async fn adopt_copies(&mut self, journaled: &mut [(&Key, CopyRecord)]) -> Result<()> {
-        let adopt = format!("JETON.ADOPT {}", self.previous_pass.1.0);
+        let adopt_command = format!("JETON.ADOPT {}", self.previous_pass.1.0);
         let mut commands = Vec::new();
         let mut updates = Vec::new();
         for (key, old) in journaled {
@@ -105,11 +107,11 @@ impl Copier<'_> {
                 && let Ok(value) = &key.value
                 && let Some(subject) = self.owners.subject(&key.name, value)
             {
-                commands.push(command(&adopt, &key.name));
+                commands.push(command(&adopt_command, &key.name));
                 // Record the user only if the value is unchanged. Otherwise the copy holds an older
                 // value, which may name no user.
-                let is_same = value_hash(key, value) == old.value;
-                updates.push((old, is_same.then(|| user_hash(&key.name, subject.as_str()))));
+                let has_same_value = value_hash(key, value) == old.value;
+                updates.push((old, has_same_value.then(|| user_hash(&key.name, subject.as_str()))));
             }
         }
 
@@ -125,7 +127,7 @@ impl Copier<'_> {
 
     /// Derives a key's state from `old`, the journal entry of an earlier run. Returns `None` if the
     /// key should be copied like a new one.
-    fn resume(
+    fn reconcile_key(
         &self,
         key: &Key,
         shard: usize,
@@ -133,15 +135,15 @@ impl Copier<'_> {
         has_copy: bool,
         counts: &mut PassCounts,
     ) -> Option<KnownKey> {
-        let (value, subject) = key.value.as_ref().map_or((old.value, old.subject), |value| {
+        let (value, subject_hash) = key.value.as_ref().map_or((old.value, old.subject), |value| {
             let subject = self.owners.subject(&key.name, value);
             (value_hash(key, value), subject.map(|user| user_hash(&key.name, user.as_str())))
         });
         let clock = self.journal.clock;
-        let is_same = value == old.value;
+        let has_same_value = value == old.value;
 
         // Trust changes in Redis only if it hasn't restarted since the copy, or with `--again`.
-        let is_trusted = self.recreates_copies
+        let is_source_trusted = self.recreates_copies
             || old.incarnation.is_some() && old.incarnation == self.incarnation(shard);
 
         // Two runs never measure exactly the same expiry, so treat a small difference as no change.
@@ -154,8 +156,8 @@ impl Copier<'_> {
         let restored = KnownKey {
             state: if has_copy { CopyState::Copied } else { CopyState::Foreign },
             value: old.value,
-            subject: old.subject,
-            expiry: expiry.filter(|_| is_trusted),
+            subject_hash: old.subject,
+            expiry: expiry.filter(|_| is_source_trusted),
             copy_expiry: expiry,
             existed_in_cluster: true,
             ..self.initial_state(key, shard)
@@ -163,7 +165,7 @@ impl Copier<'_> {
 
         // The `redis_subjects` rules now yield another user, and the copy wasn't adopted. Only
         // rewriting the copy can set its owner; with `--again`, a value hash of 0 forces that.
-        if has_copy && is_same && subject.is_some() && subject != old.subject {
+        if has_copy && has_same_value && subject_hash.is_some() && subject_hash != old.subject {
             counts.uncertain += u64::from(!self.recreates_copies);
             return Some(KnownKey {
                 value: if self.recreates_copies { 0 } else { value },
@@ -171,8 +173,8 @@ impl Copier<'_> {
             });
         }
 
-        if has_copy && (is_same || is_trusted) {
-            counts.existing += u64::from(is_same);
+        if has_copy && (has_same_value || is_source_trusted) {
+            counts.existing += u64::from(has_same_value);
             return Some(restored);
         }
 
@@ -180,24 +182,24 @@ impl Copier<'_> {
         // removes the user, as a logout does.
         if has_copy {
             counts.uncertain += 1;
-            let may_be_logout = old.subject.is_some() && subject.is_none();
-            let unchanged = KnownKey { value, subject, existed_in_cluster: false, ..restored };
+            let may_be_logout = old.subject.is_some() && subject_hash.is_none();
+            let unchanged = KnownKey { value, subject_hash, existed_in_cluster: false, ..restored };
             return Some(if may_be_logout { restored } else { unchanged });
         }
 
         // From here on, the copy no longer exists in the cluster.
-        if self.recreates_copies || old.stage == Stage::Deleted && is_trusted {
+        if self.recreates_copies || old.stage == Stage::Deleted && is_source_trusted {
             return None;
         }
 
         // The copy vanished before its expiry, so it was deleted or revoked in the cluster.
-        if old.stage == Stage::Copied && is_same && !old.has_expired(clock.now()) {
+        if old.stage == Stage::Copied && has_same_value && !old.has_expired(clock.now()) {
             counts.ended += 1;
             return Some(restored);
         }
 
         // It is unknown why the copy is gone. Copy the key again only if it can't be a session.
-        self.may_be_session(subject.or(old.subject)).then(|| {
+        self.may_be_session(subject_hash.or(old.subject)).then(|| {
             counts.uncertain += 1;
             KnownKey { existed_in_cluster: false, ..restored }
         })
@@ -205,19 +207,23 @@ impl Copier<'_> {
 
     /// Finds the copies of keys that vanished from Redis between two runs. Deletes them if
     /// `should_delete` is set, and counts them otherwise. Call this only after a complete pass.
-    pub async fn find_vanished(&mut self, deletes: bool, counts: &mut PassCounts) -> Result<()> {
+    pub async fn find_vanished(
+        &mut self,
+        should_delete: bool,
+        counts: &mut PassCounts,
+    ) -> Result<()> {
         counts.vanished = 0;
         let mut cursor = self.journal.has_unseen_keys().then(|| Bytes::from("0"));
         while let Some(current) = cursor {
-            let (next, mut deletions) = self.target.scan(&current).await?;
+            let (next, mut vanished_names) = self.target.scan(&current).await?;
             cursor = next;
 
-            deletions
-                .retain(|name| self.selection.contains(name) && self.journal.has_vanished(name));
-            if deletes {
-                self.delete_copies(&deletions, counts).await?;
+            vanished_names
+                .retain(|name| self.key_filter.contains(name) && self.journal.has_vanished(name));
+            if should_delete {
+                self.delete_copies(&vanished_names, counts).await?;
             } else {
-                counts.vanished += deletions.len() as u64;
+                counts.vanished += vanished_names.len() as u64;
             }
         }
 

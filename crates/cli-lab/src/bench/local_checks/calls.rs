@@ -82,14 +82,14 @@ pub async fn time_checks(
     duration: Duration,
 ) -> Result<Vec<Vec<Sample>>> {
     let started_at = Instant::now();
-    let count = nodes.len() as u32;
+    let node_count = nodes.len() as u32;
 
     let Some(rate) = rate else {
         // Without a rate, check in a closed loop at one node after another. Take at least two
         // samples, one for each kind of check.
         let mut per_node = vec![Vec::new(); nodes.len()];
         for ((index, node), samples) in (1..).zip(nodes).zip(&mut per_node) {
-            while samples.len() < 2 || started_at.elapsed() < duration * index / count {
+            while samples.len() < 2 || started_at.elapsed() < duration * index / node_count {
                 samples.push(check(node, samples.len() as u32, STEP_TIMEOUT).await?);
             }
         }
@@ -97,17 +97,18 @@ pub async fn time_checks(
     };
 
     // With a rate, check at all nodes concurrently, and stagger their calls evenly.
-    let paced = (0..).zip(nodes).map(|(index, node)| {
+    let node_runs = (0..).zip(nodes).map(|(index, node)| {
         let calls = (0..duration.as_secs() as u32 * rate).map(move |nth| async move {
             sleep_until(
-                started_at + Duration::from_secs(1) * (nth * count + index) / (rate * count),
+                started_at
+                    + Duration::from_secs(1) * (nth * node_count + index) / (rate * node_count),
             )
             .await;
             check(node, nth, STEP_TIMEOUT).await
         });
         calls.collect::<FuturesUnordered<_>>().try_collect()
     });
-    try_join_all(paced).await
+    try_join_all(node_runs).await
 }
 
 /// Times logins, refreshes and logouts at each node. Logouts run last, so that their messages don't
@@ -129,18 +130,21 @@ async fn log_in_and_rotate(tenant: &Tenant) -> Result<(Vec<String>, Vec<Sample>)
     let started_at = Instant::now();
     let mut users = Vec::new();
     let mut samples = Vec::new();
-    let mut last = started_at;
-    let mut lap =
-        |call| samples.push((call, std::mem::replace(&mut last, Instant::now()).elapsed()));
+    let mut call_started_at = started_at;
+    let mut record_latency = |call| {
+        samples.push((call, std::mem::replace(&mut call_started_at, Instant::now()).elapsed()))
+    };
 
     while users.len() < LOGINS_PER_ROUND || started_at.elapsed() < LOGIN_PHASE_MIN {
         let user = format!("user-{}", random_seed()?);
-        let first = tenant.create_family(NewFamily::new(&*user, CLIENT), STEP_TIMEOUT).await?.token;
-        lap(Call::LogIn);
+        let first_token =
+            tenant.create_family(NewFamily::new(&*user, CLIENT), STEP_TIMEOUT).await?.token;
+        record_latency(Call::LogIn);
 
-        let rotated = tenant.rotate(&first, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
-        ensure!(matches!(rotated, Rotation::Rotated(_)), "a rotation returned {rotated:?}");
-        lap(Call::Rotate);
+        let rotation =
+            tenant.rotate(&first_token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
+        ensure!(matches!(rotation, Rotation::Rotated(_)), "a rotation returned {rotation:?}");
+        record_latency(Call::Rotate);
         users.push(user);
     }
     Ok((users, samples))

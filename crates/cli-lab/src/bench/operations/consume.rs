@@ -23,13 +23,14 @@ const SURPLUS_FACTOR: f64 = 1.5;
 
 /// Runs `jeton bench consume`.
 pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
-    let plot = load.check(UNLIMITED_PARTS, "records")?;
-    let steps = u32::try_from(load.steps()?.len())?;
+    let plot = load.validate(UNLIMITED_PARTS, "records")?;
+    let step_count = u32::try_from(load.steps()?.len())?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.tenants(&cluster).await?;
 
-    let time = Duration::from_secs(load.warmup + load.seconds).mul_f64(SURPLUS_FACTOR) * steps;
-    let records = create_records(&tenants, Some(Instant::now() + time)).await?;
+    let creation_time =
+        Duration::from_secs(load.warmup + load.seconds).mul_f64(SURPLUS_FACTOR) * step_count;
+    let records = create_records(&tenants, Some(Instant::now() + creation_time)).await?;
     let count = u32::try_from(records.len())?;
 
     let (_, steps) = load.measure(&cluster, &tenants, records).await?;

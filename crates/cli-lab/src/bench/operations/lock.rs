@@ -24,7 +24,7 @@ pub struct LockArgs {
 
 /// Runs `jeton bench lock`.
 pub async fn run(LockArgs { load, locks }: LockArgs, format: Format) -> Result<Exit> {
-    let plot = load.check(locks, "locks")?;
+    let plot = load.validate(locks, "locks")?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.tenants(&cluster).await?;
 

@@ -68,8 +68,8 @@ impl Item for MixedItem {
             Operation::Validate => validate::validate(&self.0, tenant).await,
             Operation::Create => {
                 let subject = format!("{}-{sequence}", self.0.token.family());
-                let new = NewFamily::new(subject, CLIENT).device("bench");
-                let issued = tenant.create_family(new, STEP_TIMEOUT).await?;
+                let new_family = NewFamily::new(subject, CLIENT).device("bench");
+                let issued = tenant.create_family(new_family, STEP_TIMEOUT).await?;
                 created.families.push(issued.token.family());
                 Ok(())
             }

@@ -68,7 +68,7 @@ impl Item for Family {
 
 /// Verifies that each family's generation matches its acknowledged rotations. Stops early at
 /// `deadline`.
-pub async fn check(
+pub async fn verify_generations(
     tenants: &[Tenant],
     families: Vec<Family>,
     deadline: Option<Instant>,
@@ -96,17 +96,17 @@ pub async fn check(
         }
     };
 
-    let verified =
+    let results =
         parallel::run_all("checking families", count, parallel::BULK_CALLERS, deadline, verify)
             .await;
-    let verified = verified.context("the benchmark's own results are wrong")?.len();
+    let verified_count = results.context("the benchmark's own results are wrong")?.len();
 
-    let scope = if verified == count as usize {
+    let scope = if verified_count == count as usize {
         "every family".to_owned()
     } else {
         format!(
             "each of the {} families checked before the deadline",
-            format_number(verified as u64)
+            format_number(verified_count as u64)
         )
     };
     print_stderr(&format!("{scope} is at the generation that was acknowledged"));

@@ -43,9 +43,10 @@ pub async fn measure(
     leader: usize,
     times: u8,
 ) -> Result<OutageResults> {
-    let others = (0..trips.regions()).filter(|node| *node != leader);
-    let others = others.map(|node| Region::new(cluster, node)).collect::<Result<Vec<_>>>()?;
-    let frozen = leader_region_nodes(trips, cluster.len(), leader);
+    let other_regions = (0..trips.regions()).filter(|node| *node != leader);
+    let other_regions =
+        other_regions.map(|node| Region::new(cluster, node)).collect::<Result<Vec<_>>>()?;
+    let nodes_to_freeze = leader_region_nodes(trips, cluster.len(), leader);
 
     let mut outages = OutageResults::default();
     for _ in 0..times {
@@ -53,7 +54,7 @@ pub async fn measure(
 
         // Prepare the calls. They don't start until they are awaited below.
         let mut calls: Vec<BoxFuture<'_, bool>> = Vec::new();
-        for region in &others {
+        for region in &other_regions {
             let login = region.tenant.create_family(NewFamily::new("waits", CLIENT), CALL_TIMEOUT);
             calls.push(login.map(|result| result.is_ok()).boxed());
             calls.push(region.tenant.position(CALL_TIMEOUT).map(|result| result.is_ok()).boxed());
@@ -67,7 +68,7 @@ pub async fn measure(
 
         // Start the outage at a random point between two heartbeats.
         sleep(WARMUP + Duration::from_millis(random_seed()? % 1_000)).await;
-        frozen.iter().try_for_each(|node| cluster.process(*node).freeze())?;
+        nodes_to_freeze.iter().try_for_each(|node| cluster.process(*node).freeze())?;
 
         let started_at = Instant::now();
         let results =
@@ -77,7 +78,7 @@ pub async fn measure(
         outages.latencies.extend(results.into_iter().flatten());
 
         // Let the cluster recover before the next outage.
-        frozen.iter().try_for_each(|node| cluster.process(*node).thaw())?;
+        nodes_to_freeze.iter().try_for_each(|node| cluster.process(*node).thaw())?;
         sleep(WARMUP).await;
         cluster.wait_ready(STEP_TIMEOUT).await?;
     }

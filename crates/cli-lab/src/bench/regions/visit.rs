@@ -53,43 +53,48 @@ impl Region {
     }
 
     /// Makes the [`CALLS`] for the user `name`, and returns their latencies.
-    pub async fn visit(&self, name: &str) -> Result<Vec<Duration>> {
+    pub async fn simulate_user(&self, name: &str) -> Result<Vec<Duration>> {
         let tenant = &self.tenant;
         let mut redis = self.redis().await?;
         let mut latencies = Vec::new();
-        let mut last = Instant::now();
-        let mut lap = || latencies.push(std::mem::replace(&mut last, Instant::now()).elapsed());
+        let mut call_started_at = Instant::now();
+        let mut record_latency =
+            || latencies.push(std::mem::replace(&mut call_started_at, Instant::now()).elapsed());
 
-        let first = tenant.create_family(NewFamily::new(name, CLIENT), STEP_TIMEOUT).await?.token;
-        lap();
+        let first_token =
+            tenant.create_family(NewFamily::new(name, CLIENT), STEP_TIMEOUT).await?.token;
+        record_latency();
 
-        let rotated = tenant.rotate(&first, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
-        let Rotation::Rotated(second) = rotated else { bail!("a rotation returned {rotated:?}") };
-        lap();
+        let rotated = tenant.rotate(&first_token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
+        let Rotation::Rotated(successor) = rotated else {
+            bail!("a rotation returned {rotated:?}")
+        };
+        record_latency();
 
-        let replayed = tenant.rotate(&first, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
+        let replayed =
+            tenant.rotate(&first_token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
         ensure!(matches!(replayed, Rotation::Replayed(_)), "a replay returned {replayed:?}");
-        lap();
+        record_latency();
 
-        let validation = tenant.validate(&second.token, Check::default(), STEP_TIMEOUT).await?;
+        let validation = tenant.validate(&successor.token, Check::default(), STEP_TIMEOUT).await?;
         ensure!(matches!(validation, Validation::Active(_)), "a current token is {validation:?}");
-        lap();
+        record_latency();
 
         consume::put(tenant, name.to_owned()).await?;
-        lap();
+        record_latency();
         consume::consume(tenant, name).await?;
-        lap();
+        record_latency();
 
         let Acquisition::Granted(lease) = tenant.acquire(NewLease::new(name), STEP_TIMEOUT).await?
         else {
             bail!("a free lock was not granted")
         };
-        lap();
+        record_latency();
         ensure!(lease.release(STEP_TIMEOUT).await?, "a lease was lost while it was held");
-        lap();
+        record_latency();
 
         tenant.log_out(name, None, STEP_TIMEOUT).await?;
-        lap();
+        record_latency();
 
         let commands = [
             vec!["SET", name, "1", "EX", "600"],
@@ -101,7 +106,7 @@ impl Region {
             let replies = redis.ask(std::slice::from_ref(&command)).await?;
             let failed = matches!(replies[..], [RedisAnswer::Error(_) | RedisAnswer::Nil]);
             ensure!(!failed, "{} returned {replies:?}", command[0]);
-            lap();
+            record_latency();
         }
         Ok(latencies)
     }

@@ -21,7 +21,7 @@ use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 /// the revoked range.
 const ROTATIONS_PER_MOVE: usize = 4;
 /// Delay between two requests of a caller that rotates families inside the revoked range.
-const PROBE_DELAY: Duration = Duration::from_millis(10);
+const INSIDE_ROTATION_DELAY: Duration = Duration::from_millis(10);
 
 /// Returns an IP address inside the revoked range, derived from `number`.
 pub fn inside_ip(number: u32) -> String {
@@ -85,7 +85,7 @@ pub struct Family {
     position: Position,
     /// The revocation's position, as reported when a rotation was refused. Every refusal must
     /// report the same position.
-    revoked: Option<Position>,
+    revoked_at: Option<Position>,
     /// The number of refused rotations.
     pub refused: u64,
     /// Whether the family was rotated from an address inside the revoked range after the
@@ -100,7 +100,7 @@ impl Family {
             token: issued.token,
             rotations: 0,
             position: issued.position,
-            revoked: None,
+            revoked_at: None,
             refused: 0,
             moved_in: false,
         }
@@ -127,7 +127,7 @@ impl Family {
             }
             Rotation::Refused(Refusal::Revoked(by)) => {
                 let position = predicate_position(&by)?;
-                let known = *self.revoked.get_or_insert(position);
+                let known = *self.revoked_at.get_or_insert(position);
                 ensure!(known == position, "revoked at {known}, and again at {position}");
                 self.refused += 1;
                 Ok(false)
@@ -161,7 +161,7 @@ pub struct Rotations {
 }
 
 /// Rotates the families outside the revoked range round-robin, until the run ends.
-pub async fn rotate(
+pub async fn rotate_outside_families(
     tenant: Tenant,
     mut families: Vec<Family>,
     state: Arc<RunState>,
@@ -188,7 +188,7 @@ pub async fn rotate(
 }
 
 /// Slowly rotates the families inside the revoked range, until the run ends.
-pub async fn probe(
+pub async fn rotate_inside_families(
     tenant: Tenant,
     mut families: Vec<Family>,
     state: Arc<RunState>,
@@ -201,7 +201,7 @@ pub async fn probe(
         let address = u32::try_from(number)?;
         let ip = if state.is_revoked() { outside_ip(address) } else { inside_ip(address) };
         families[number].rotate(&tenant, &ip).await?;
-        sleep(PROBE_DELAY).await;
+        sleep(INSIDE_ROTATION_DELAY).await;
     }
     Ok(families)
 }
@@ -218,8 +218,8 @@ pub async fn verify_revoked(
     if family.position > revocation {
         return Ok(Some(format!("{id} was rotated at {}, after it was revoked", family.position)));
     }
-    if family.revoked.is_some_and(|position| position != revocation) {
-        return Ok(Some(format!("{id} was revoked at {:?}", family.revoked)));
+    if family.revoked_at.is_some_and(|position| position != revocation) {
+        return Ok(Some(format!("{id} was revoked at {:?}", family.revoked_at)));
     }
 
     let context = RotateContext::new(CLIENT).ip(&outside_ip(0));
@@ -233,7 +233,7 @@ pub async fn verify_revoked(
 /// violation if the family was ever refused as revoked, or has lost a rotation.
 pub async fn verify_active(tenant: &Tenant, family: &Family) -> Result<Option<String>> {
     let id = family.token.family();
-    if let Some(position) = family.revoked {
+    if let Some(position) = family.revoked_at {
         return Ok(Some(format!("{id} was refused as revoked at {position}")));
     }
 

@@ -20,11 +20,11 @@ pub struct Timeline {
     /// The measurement began.
     pub measurement_start: Duration,
     /// The revocation was sent.
-    pub requested: Duration,
+    pub requested_at: Duration,
     /// The revocation was acknowledged.
-    pub acknowledged: Duration,
+    pub acknowledged_at: Duration,
     /// The benchmark saw that the sweep had finished.
-    pub swept: Duration,
+    pub swept_at: Duration,
     /// The measurement ended.
     pub end: Duration,
 }
@@ -96,12 +96,12 @@ impl Window {
         let samples = &samples[first..last];
 
         let mut latencies = Histogram::<u64>::new(3)?;
-        let mut gap = Duration::ZERO;
-        let mut before = from;
+        let mut longest_gap = Duration::ZERO;
+        let mut previous_completion = from;
         for sample in samples {
             latencies.record(u64::try_from(sample.latency.as_micros())?.max(1))?;
-            gap = gap.max(sample.completed_at - before);
-            before = sample.completed_at;
+            longest_gap = longest_gap.max(sample.completed_at - previous_completion);
+            previous_completion = sample.completed_at;
         }
 
         let seconds = (to - from).as_secs_f64();
@@ -111,7 +111,9 @@ impl Window {
             p50_us: latencies.value_at_quantile(0.5),
             p99_us: latencies.value_at_quantile(0.99),
             max_us: latencies.max(),
-            longest_gap_ms: rounded(gap.max(to - before).as_secs_f64() * 1_000.0),
+            longest_gap_ms: rounded(
+                longest_gap.max(to - previous_completion).as_secs_f64() * 1_000.0,
+            ),
         })
     }
 
@@ -140,18 +142,19 @@ pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> 
     let mut samples = result.samples.clone();
     samples.sort_unstable_by_key(|sample| sample.completed_at);
 
-    let Timeline { measurement_start, requested, acknowledged, swept, end } = result.timeline;
-    let before = Window::new(&samples, measurement_start, requested)?;
+    let Timeline { measurement_start, requested_at, acknowledged_at, swept_at, end } =
+        result.timeline;
+    let before = Window::new(&samples, measurement_start, requested_at)?;
     // "During" lasts from the revocation request until the end of its sweep.
-    let during = Window::new(&samples, requested, swept)?;
-    let after = Window::new(&samples, swept, end)?;
+    let during = Window::new(&samples, requested_at, swept_at)?;
+    let after = Window::new(&samples, swept_at, end)?;
     let during_per_before = rounded_ratio(during.rotations_per_s, before.rotations_per_s);
     let after_per_before = rounded_ratio(after.rotations_per_s, before.rotations_per_s);
 
     let revoked = result.inside.len();
     let families = result.inside.len() + result.outside.len();
     // The latency of the revocation request, without the sweep.
-    let revoke_ms = rounded((acknowledged - requested).as_secs_f64() * 1_000.0);
+    let revoke_ms = rounded((acknowledged_at - requested_at).as_secs_f64() * 1_000.0);
     // The sweep is timed by the cluster's clock.
     let sweep_s = rounded(result.sweep_duration.as_secs_f64());
     let swept_per_s =
@@ -196,9 +199,9 @@ mod tests {
 
     #[test]
     fn window_reports_its_samples_and_longest_gap() {
-        let sample = |at, took| {
-            let completed_at = Duration::from_millis(at);
-            let latency = Duration::from_micros(took);
+        let sample = |completed_ms, latency_us| {
+            let completed_at = Duration::from_millis(completed_ms);
+            let latency = Duration::from_micros(latency_us);
             Sample { completed_at, latency }
         };
         let samples = [sample(5, 9), sample(10, 1), sample(20, 3), sample(60, 2), sample(100, 9)];
@@ -220,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn findings_count_all_errors_and_keep_the_first() {
+    fn findings_count_every_error_but_limit_stored_messages() {
         let mut findings = Findings::default();
         findings.record_inside(None);
         assert!(findings.is_ok());

@@ -42,12 +42,12 @@ pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
     let node = if cluster.len() < 3 {
         cluster.grow()?
     } else {
-        let lost = (leader + 1) % cluster.len();
-        let id = cluster.status(lost).await?.node_id;
-        cluster.kill(lost).await?;
-        cluster.remove_and_wipe(lost, id).await?;
-        cluster.restart(lost)?;
-        lost
+        let follower = (leader + 1) % cluster.len();
+        let id = cluster.status(follower).await?.node_id;
+        cluster.kill(follower).await?;
+        cluster.remove_and_wipe(follower, id).await?;
+        cluster.restart(follower)?;
+        follower
     };
 
     let started_at = Instant::now();
@@ -63,9 +63,9 @@ pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
         }
     }
 
-    let joined = wait_until_ready(cluster, node, started_at + RECOVERY_TIMEOUT).await?;
+    let has_joined = wait_until_ready(cluster, node, started_at + RECOVERY_TIMEOUT).await?;
     let peak_bytes = cluster.memory()[node].map(|memory| memory.peak_bytes);
-    Ok(joined.then(|| JoinReport { duration: started_at.elapsed(), peak_bytes }))
+    Ok(has_joined.then(|| JoinReport { duration: started_at.elapsed(), peak_bytes }))
 }
 
 /// Waits for the node to be ready. Returns `false` at the deadline, and fails if the node exited.

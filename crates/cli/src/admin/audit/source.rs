@@ -100,18 +100,18 @@ impl LogSource {
             }
             Self::Member(_, address) => {
                 let admin = connect::client(&connection.with_endpoint(address)).await?.admin();
-                let mut parts = match admin.audit_log(connection.timeout).await {
+                let mut chunks = match admin.audit_log(connection.timeout).await {
                     // Keep only the reason: the caller's message already names the node.
                     Err(Error::Unavailable { why }) => {
                         bail!("{}", why.split_once(": ").map_or(&*why, |(_, reason)| reason))
                     }
-                    parts => parts?,
+                    chunks => chunks?,
                 };
 
                 // A chunk may end in the middle of a line, so buffer the incomplete rest.
                 let mut buffer: Vec<u8> = Vec::new();
-                while let Some(part) = parts.next().await? {
-                    buffer.extend_from_slice(&part);
+                while let Some(chunk) = chunks.next().await? {
+                    buffer.extend_from_slice(&chunk);
                     let complete_len = buffer
                         .iter()
                         .rposition(|byte| *byte == b'\n')
@@ -163,12 +163,12 @@ impl ParsedLine {
     pub fn parse(line: &[u8]) -> Option<Self> {
         // The MAC is the line's last member, and covers all bytes before it.
         let offset = line.windows(MAC_PREFIX.len()).rposition(|part| part == MAC_PREFIX)?;
-        let code = line[offset + MAC_PREFIX.len()..].strip_suffix(b"\"}")?;
-        let code = hex::decode_array(std::str::from_utf8(code).ok()?).map(Mac)?;
+        let mac_hex = line[offset + MAC_PREFIX.len()..].strip_suffix(b"\"}")?;
+        let mac = hex::decode_array(std::str::from_utf8(mac_hex).ok()?).map(Mac)?;
 
         let fields: ChainFields = serde_json::from_slice(line).ok()?;
         let chain = hex::decode_array(&fields.chain).map(ChainId)?;
-        let line = AuditLine { chain, sha256: Sha256::digest(&line[..offset]).into(), code };
+        let line = AuditLine { chain, sha256: Sha256::digest(&line[..offset]).into(), code: mac };
         let previous_mac =
             fields.after.and_then(|previous_mac| hex::decode_array(&previous_mac)).map(Mac);
 

@@ -16,7 +16,7 @@ use jeton_core::ids::Mac;
 #[derive(Debug, Clone, Copy)]
 pub struct LogLine {
     pub file: usize,
-    pub number: u64,
+    pub line_number: u64,
     /// The MAC chain to which the line claims to belong. This field and `sequence` can be trusted
     /// only if the line is genuine.
     pub chain: Option<ChainId>,
@@ -26,7 +26,7 @@ pub struct LogLine {
     pub previous_mac: Option<Mac>,
     /// If this line reports that the node has deleted old lines: the sequence number of the last
     /// deleted line.
-    pub removed: Option<u64>,
+    pub removed_up_to: Option<u64>,
     /// Whether a node wrote the line exactly like this.
     pub genuine: bool,
 }
@@ -77,7 +77,7 @@ impl Fault {
 
     /// Returns the first and last sequence number of the affected lines, or `None` for an inserted
     /// line.
-    pub fn numbers(&self) -> Option<(u64, u64)> {
+    pub fn sequence_range(&self) -> Option<(u64, u64)> {
         match self {
             Self::Changed { sequence, .. }
             | Self::Rewritten { sequence, .. }
@@ -92,7 +92,7 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines = |first: &u64, last: &u64| {
+        let describe_lines = |first: &u64, last: &u64| {
             if first == last {
                 format!("line {first} is")
             } else {
@@ -115,13 +115,13 @@ impl fmt::Display for Fault {
                 )
             }
             Self::Missing { node, first, last } => {
-                write!(f, "{} missing from the log of node {node}", lines(first, last))
+                write!(f, "{} missing from the log of node {node}", describe_lines(first, last))
             }
             Self::CutOff { node, first, last } => {
                 write!(
                     f,
                     "{} missing at the end of the log of node {node}, unless this copy is older",
-                    lines(first, last)
+                    describe_lines(first, last)
                 )
             }
         }
@@ -136,22 +136,22 @@ struct LineRun<'l> {
 
 impl<'l> LineRun<'l> {
     fn new(lines: Vec<&'l LogLine>) -> Self {
-        let genuine = lines.iter().find(|line| line.genuine).and_then(|line| line.sequence);
-        let claimed = lines.iter().filter_map(|line| line.sequence).min();
-        Self { first_sequence: genuine.or(claimed).unwrap_or(u64::MAX), lines }
+        let first_genuine = lines.iter().find(|line| line.genuine).and_then(|line| line.sequence);
+        let lowest_claimed = lines.iter().filter_map(|line| line.sequence).min();
+        Self { first_sequence: first_genuine.or(lowest_claimed).unwrap_or(u64::MAX), lines }
     }
 
     /// Splits lines into increasing runs, because files may have been concatenated out of order.
     fn split(lines: Vec<&'l LogLine>) -> Vec<Self> {
         let mut runs = Vec::new();
         let mut run = Vec::new();
-        let mut last = 0;
+        let mut last_sequence = 0;
         for line in lines {
             if let Some(sequence) = line.sequence.filter(|_| line.genuine) {
-                if sequence < last {
+                if sequence < last_sequence {
                     runs.push(Self::new(std::mem::take(&mut run)));
                 }
-                last = sequence;
+                last_sequence = sequence;
             }
             run.push(line);
         }
@@ -174,18 +174,19 @@ pub fn find_faults(
     // Group the lines by chain. A forged line may name any chain, so it is assigned to the chain of
     // the genuine line before it.
     for file in lines.chunk_by(|one, other| one.file == other.file) {
-        let first = file.iter().find(|line| line.genuine).and_then(|line| line.chain);
-        let mut current = first.or_else(|| file.iter().find_map(|line| line.chain));
-        let mut parts: BTreeMap<ChainId, Vec<&LogLine>> = BTreeMap::new();
+        let first_genuine_chain = file.iter().find(|line| line.genuine).and_then(|line| line.chain);
+        let mut current_chain =
+            first_genuine_chain.or_else(|| file.iter().find_map(|line| line.chain));
+        let mut lines_by_chain: BTreeMap<ChainId, Vec<&LogLine>> = BTreeMap::new();
         for line in file {
-            current = if line.genuine { line.chain } else { current };
-            match current {
-                Some(chain) => parts.entry(chain).or_default().push(line),
-                None => faults.push(Fault::Inserted { location: (line.file, line.number) }),
+            current_chain = if line.genuine { line.chain } else { current_chain };
+            match current_chain {
+                Some(chain) => lines_by_chain.entry(chain).or_default().push(line),
+                None => faults.push(Fault::Inserted { location: (line.file, line.line_number) }),
             }
         }
 
-        for (chain, part) in parts {
+        for (chain, part) in lines_by_chain {
             logs.entry(chain).or_default().extend(LineRun::split(part));
         }
     }
@@ -203,14 +204,17 @@ pub fn find_faults(
         // If a genuine line reports that the node has deleted old lines, those lines may be absent.
         // They may also still exist, and are then checked as well.
         let genuine_lines = runs.iter().flat_map(|run| &run.lines).filter(|line| line.genuine);
-        let removed = genuine_lines.filter_map(|line| line.removed).max().unwrap_or(0);
-        let next =
-            if allow_missing_prefix { first_sequence } else { first_sequence.min(removed + 1) };
+        let last_removed = genuine_lines.filter_map(|line| line.removed_up_to).max().unwrap_or(0);
+        let next_sequence = if allow_missing_prefix {
+            first_sequence
+        } else {
+            first_sequence.min(last_removed + 1)
+        };
 
         let mut checker = ChainCheck {
             chain,
-            next,
-            last: None,
+            next_sequence,
+            last_genuine: None,
             forged_lines: VecDeque::new(),
             faults: &mut faults,
         };
@@ -219,12 +223,12 @@ pub fn find_faults(
         }
 
         // Report the lines that the cluster has recorded beyond the end of this log.
-        checker.report_gaps((chain.sequence + 1).max(checker.next), true);
+        checker.report_gaps((chain.sequence + 1).max(checker.next_sequence), true);
     }
 
     // The remaining lines name chains that the cluster doesn't know, so no node wrote them.
     for line in logs.into_values().flatten().flat_map(|run| run.lines) {
-        faults.push(Fault::Inserted { location: (line.file, line.number) });
+        faults.push(Fault::Inserted { location: (line.file, line.line_number) });
     }
 
     faults
@@ -234,9 +238,9 @@ pub fn find_faults(
 struct ChainCheck<'f> {
     chain: &'f AuditChain,
     /// The sequence number that the next genuine line should have.
-    next: u64,
+    next_sequence: u64,
     /// The last genuine line.
-    last: Option<LogLine>,
+    last_genuine: Option<LogLine>,
     /// The forged lines seen since the last genuine line. They are not classified yet.
     forged_lines: VecDeque<LogLine>,
     faults: &'f mut Vec<Fault>,
@@ -248,21 +252,21 @@ impl ChainCheck<'_> {
             self.forged_lines.push_back(*line);
             return;
         };
-        if sequence < self.next {
-            self.faults.push(Fault::Repeated { location: (line.file, line.number), sequence });
+        if sequence < self.next_sequence {
+            self.faults.push(Fault::Repeated { location: (line.file, line.line_number), sequence });
             return;
         }
 
         self.report_gaps(sequence, false);
-        self.next = sequence + 1;
+        self.next_sequence = sequence + 1;
 
         // Each line records the MAC of its predecessor. A mismatch between two genuine lines means
         // that the node wrote a second version of the predecessor.
-        let follows = |before: &LogLine| before.sequence == Some(sequence - 1);
-        if let Some(before) = self.last.filter(follows)
-            && before.mac != line.previous_mac
+        let is_predecessor = |before: &LogLine| before.sequence == Some(sequence - 1);
+        if let Some(predecessor) = self.last_genuine.filter(is_predecessor)
+            && predecessor.mac != line.previous_mac
         {
-            self.report_rewritten(&before);
+            self.report_rewritten(&predecessor);
         }
 
         // The cluster stores the MAC of the last line that it knows, which allows the same check.
@@ -270,11 +274,11 @@ impl ChainCheck<'_> {
             self.report_rewritten(line);
         }
 
-        self.last = Some(*line);
+        self.last_genuine = Some(*line);
     }
 
     fn report_rewritten(&mut self, line: &LogLine) {
-        let location = (line.file, line.number);
+        let location = (line.file, line.line_number);
         let sequence = line.sequence.unwrap_or_default();
         self.faults.push(Fault::Rewritten { location, sequence });
     }
@@ -285,7 +289,7 @@ impl ChainCheck<'_> {
     fn report_gaps(&mut self, end: u64, at_end: bool) {
         let mut gap: Option<(u64, u64)> = None;
         let node = self.chain.node;
-        let report = |faults: &mut Vec<Fault>, gap: Option<(u64, u64)>| {
+        let report_gap = |faults: &mut Vec<Fault>, gap: Option<(u64, u64)>| {
             faults.extend(gap.map(|(first, last)| {
                 if at_end {
                     Fault::CutOff { node, first, last }
@@ -295,21 +299,21 @@ impl ChainCheck<'_> {
             }));
         };
 
-        while self.next < end && !self.forged_lines.is_empty() {
+        while self.next_sequence < end && !self.forged_lines.is_empty() {
             // A changed line usually still has its sequence number, so prefer such a line.
             // Otherwise take a line that doesn't claim any other number in this gap.
             let matching =
-                self.forged_lines.iter().position(|line| line.sequence == Some(self.next));
+                self.forged_lines.iter().position(|line| line.sequence == Some(self.next_sequence));
             let unnumbered = self.forged_lines.iter().position(|line| {
-                line.sequence.is_none_or(|claimed| !(self.next..end).contains(&claimed))
+                line.sequence.is_none_or(|claimed| !(self.next_sequence..end).contains(&claimed))
             });
 
-            let sequence = self.next;
-            self.next += 1;
+            let sequence = self.next_sequence;
+            self.next_sequence += 1;
             match matching.or(unnumbered).and_then(|index| self.forged_lines.remove(index)) {
                 Some(line) => {
-                    report(self.faults, gap.take());
-                    let location = (line.file, line.number);
+                    report_gap(self.faults, gap.take());
+                    let location = (line.file, line.line_number);
                     self.faults.push(Fault::Changed { location, sequence });
                 }
                 None => gap = Some((gap.map_or(sequence, |(first, _)| first), sequence)),
@@ -317,14 +321,14 @@ impl ChainCheck<'_> {
         }
 
         // No forged lines are left to account for the remaining numbers.
-        if self.next < end {
-            gap = Some((gap.map_or(self.next, |(first, _)| first), end - 1));
-            self.next = end;
+        if self.next_sequence < end {
+            gap = Some((gap.map_or(self.next_sequence, |(first, _)| first), end - 1));
+            self.next_sequence = end;
         }
-        report(self.faults, gap);
+        report_gap(self.faults, gap);
 
         for line in self.forged_lines.drain(..) {
-            self.faults.push(Fault::Inserted { location: (line.file, line.number) });
+            self.faults.push(Fault::Inserted { location: (line.file, line.line_number) });
         }
     }
 }
@@ -348,23 +352,27 @@ mod tests {
     /// Notation: `5` is line 5; `5!` is another genuine line with this number; `x5` claims to be
     /// line 5 but isn't genuine; `x` claims nothing; `7-5` is line 7, which reports that lines up
     /// to 5 were removed; `|` begins the next file.
-    fn faults_in(log: &str, known: u64) -> Vec<String> {
-        faults_after_removal(log, known, false)
+    fn faults_in(log: &str, last_known_sequence: u64) -> Vec<String> {
+        faults_with_prefix_option(log, last_known_sequence, false)
     }
 
-    fn faults_after_removal(log: &str, known: u64, allow_missing_prefix: bool) -> Vec<String> {
+    fn faults_with_prefix_option(
+        log: &str,
+        last_known_sequence: u64,
+        allow_missing_prefix: bool,
+    ) -> Vec<String> {
         let mut lines = Vec::new();
         let mut file = 0;
-        let mut number = 0;
+        let mut line_number = 0;
         for word in log.split_whitespace() {
             if word == "|" {
-                (file, number) = (file + 1, 0);
+                (file, line_number) = (file + 1, 0);
                 continue;
             }
 
-            number += 1;
-            let other = word.ends_with('!');
-            let (word, removed) = match word.trim_end_matches('!').split_once('-') {
+            line_number += 1;
+            let is_second_version = word.ends_with('!');
+            let (word, removed_up_to) = match word.trim_end_matches('!').split_once('-') {
                 Some((word, removed)) => (word, removed.parse().ok()),
                 None => (word.trim_end_matches('!'), None),
             };
@@ -374,27 +382,28 @@ mod tests {
             };
 
             let chain = (genuine || sequence.is_some()).then_some(CHAIN);
-            let line_mac = |sequence: u64| test_mac(if other { sequence + 100 } else { sequence });
+            let line_mac =
+                |sequence: u64| test_mac(if is_second_version { sequence + 100 } else { sequence });
             let previous_mac =
                 sequence.filter(|sequence| *sequence > 1).map(|sequence| test_mac(sequence - 1));
             let mac = sequence.map(line_mac);
 
             lines.push(LogLine {
                 file,
-                number,
+                line_number,
                 chain,
                 sequence,
                 mac,
                 previous_mac,
-                removed,
+                removed_up_to,
                 genuine,
             });
         }
 
-        let faults = find_faults(&lines, &[chain(known)], allow_missing_prefix);
+        let faults = find_faults(&lines, &[chain(last_known_sequence)], allow_missing_prefix);
         let location =
             |fault: &Fault| fault.location().map(|(file, line)| format!(" {file}:{line}"));
-        let numbers = |fault: &Fault| fault.numbers().map(|(a, b)| format!(" {a}-{b}"));
+        let numbers = |fault: &Fault| fault.sequence_range().map(|(a, b)| format!(" {a}-{b}"));
         let describe = |fault: &Fault| {
             let location = location(fault);
             let numbers = numbers(fault);
@@ -450,8 +459,8 @@ mod tests {
 
     #[test]
     fn missing_prefix_is_accepted_if_allowed_or_logged() {
-        assert_eq!(faults_after_removal("7 8 9", 9, true), [""; 0]);
-        assert_eq!(faults_after_removal("7 9", 9, true), ["MISSING 8-8"]);
+        assert_eq!(faults_with_prefix_option("7 8 9", 9, true), [""; 0]);
+        assert_eq!(faults_with_prefix_option("7 9", 9, true), ["MISSING 8-8"]);
 
         // A missing prefix is also accepted if a genuine line reports that the node has deleted it.
         assert_eq!(faults_in("6 7-5 8", 8), [""; 0]);

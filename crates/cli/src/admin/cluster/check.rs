@@ -42,9 +42,9 @@ pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout)
 
     // Warnings about missing protections, such as TLS, are printed but don't affect the exit code,
     // because a private network may make the protections unnecessary.
-    let known = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
+    let received_statuses = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
     let unprotected: BTreeSet<String> =
-        known.flat_map(|status| status.unprotected.clone()).collect();
+        received_statuses.flat_map(|status| status.unprotected.clone()).collect();
 
     let (check_status, problems, healthy_summary) = evaluate_statuses(statuses);
     let messages: Vec<String> = problems.iter().map(ProblemReport::sentence).collect();
@@ -112,31 +112,31 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         std::cmp::Reverse((status.not_ready.is_none(), is_leader, knows_leader, status.term))
     });
     let mut reachable = reachable.into_iter();
-    let Some((endpoint, best)) = reachable.next() else {
+    let Some((endpoint, best_status)) = reachable.next() else {
         // A node that denies access is running, but this caller can't determine its health.
         let check_status = if failures.iter().any(|(_, failure)| failure.denied) {
             CheckStatus::Unknown
         } else {
             CheckStatus::Critical
         };
-        let silent = failures
+        let problems = failures
             .into_iter()
             .map(|(endpoint, failure)| no_response_problem("CRITICAL", &endpoint, failure));
-        return (check_status, silent.collect(), String::new());
+        return (check_status, problems.collect(), String::new());
     };
 
     // Collect the problems of the other endpoints that the best status doesn't report itself.
-    let is_ready = best.not_ready.is_none();
-    let known_silent = |endpoint: &String| {
-        let mut silent = best.members.iter().filter(|member| member.silent.is_some());
+    let is_ready = best_status.not_ready.is_none();
+    let is_reported_silent = |endpoint: &String| {
+        let mut silent = best_status.members.iter().filter(|member| member.silent.is_some());
         silent.any(|member| member.client_address == *endpoint)
     };
-    let mut others = Vec::new();
-    for (other, status) in reachable {
-        if status.cluster != best.cluster && status.cluster.is_some() {
+    let mut other_endpoint_problems = Vec::new();
+    for (other_endpoint, status) in reachable {
+        if status.cluster != best_status.cluster && status.cluster.is_some() {
             return (
                 CheckStatus::Unknown,
-                vec![cluster_mismatch_problem(&endpoint, &other)],
+                vec![cluster_mismatch_problem(&endpoint, &other_endpoint)],
                 String::new(),
             );
         }
@@ -145,9 +145,9 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         // added as a warning.
         if is_ready && let Some(reason) = status.not_ready {
             let node_problem = status.problems.into_iter().next().map(ProblemReport::from);
-            others.push(not_ready_problem(
+            other_endpoint_problems.push(not_ready_problem(
                 "WARNING",
-                &other,
+                &other_endpoint,
                 node_problem.unwrap_or_else(|| not_started_problem(reason)),
             ));
         }
@@ -155,37 +155,41 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
 
     let unreachable_endpoints: Vec<_> =
         failures.iter().map(|(endpoint, _)| endpoint.clone()).collect();
-    let failures = failures.into_iter().filter(|(endpoint, _)| !known_silent(endpoint));
-    others.extend(
+    let failures = failures.into_iter().filter(|(endpoint, _)| !is_reported_silent(endpoint));
+    other_endpoint_problems.extend(
         failures.map(|(endpoint, failure)| no_response_problem("WARNING", &endpoint, failure)),
     );
 
-    let leader = best.leader_id.unwrap_or_default();
-    let healthy_summary =
-        format!("{}, led by node {leader}", format_count(best.members.len() as u64, "member"));
+    let leader = best_status.leader_id.unwrap_or_default();
+    let healthy_summary = format!(
+        "{}, led by node {leader}",
+        format_count(best_status.members.len() as u64, "member")
+    );
 
     // List first the problem that prevents the selected node from serving, if there is one.
     let mut problems = Vec::new();
-    let mut node_problems: Vec<_> = best.problems.into_iter().map(ProblemReport::from).collect();
+    let mut node_problems: Vec<_> =
+        best_status.problems.into_iter().map(ProblemReport::from).collect();
     let is_leaderless = |problem: &ProblemReport| LEADERLESS_KINDS.contains(&&*problem.kind);
-    let lost = node_problems.first().filter(|problem| !is_ready && is_leaderless(problem));
-    if let Some(lost) =
-        lost.and_then(|_| lost_majority_problem(&endpoint, &best.members, &unreachable_endpoints))
-    {
+    let leaderless_problem =
+        node_problems.first().filter(|problem| !is_ready && is_leaderless(problem));
+    if let Some(lost_majority) = leaderless_problem.and_then(|_| {
+        lost_majority_problem(&endpoint, &best_status.members, &unreachable_endpoints)
+    }) {
         // Drop the problems that the lost quorum causes: their remedies require a quorum.
         node_problems.retain(|problem| !is_leaderless(problem) && problem.kind != "member_silent");
-        problems.push(lost);
-    } else if let Some(reason) = best.not_ready {
+        problems.push(lost_majority);
+    } else if let Some(reason) = best_status.not_ready {
         let worst = if node_problems.is_empty() {
             not_started_problem(reason)
         } else {
             node_problems.remove(0)
         };
         problems.push(not_ready_problem("CRITICAL", &endpoint, worst));
-    } else if best.leader_id.is_none() {
+    } else if best_status.leader_id.is_none() {
         problems.push(no_leader_problem());
     }
-    problems.extend(node_problems.into_iter().chain(others));
+    problems.extend(node_problems.into_iter().chain(other_endpoint_problems));
 
     let check_status = if problems.iter().any(|problem| problem.severity == "CRITICAL") {
         CheckStatus::Critical
@@ -227,8 +231,8 @@ fn lost_majority_problem(
 ) -> Option<ProblemReport> {
     let voters = members.iter().filter(|member| member.voter);
     let silent: Vec<_> = voters.clone().filter(|member| member.silent.is_some()).collect();
-    let voters = voters.count();
-    if voters == 0 || silent.len() * 2 < voters {
+    let voter_count = voters.count();
+    if voter_count == 0 || silent.len() * 2 < voter_count {
         return None;
     }
 
@@ -244,14 +248,14 @@ fn lost_majority_problem(
         silent.iter().map(|member| format!("node {} at {}", member.node_id, member.client_address));
     let names = names.collect::<Vec<_>>().join(", ");
     let what = format!(
-        "{endpoint} reaches no majority: {} of {voters} voters are silent ({names})",
+        "{endpoint} reaches no majority: {} of {voter_count} voters are silent ({names})",
         silent.len()
     );
     Some(ProblemReport::new("CRITICAL", "no_majority", what, advice))
 }
 
-fn cluster_mismatch_problem(one: &str, other: &str) -> ProblemReport {
-    let what = format!("{one} and {other} belong to different clusters");
+fn cluster_mismatch_problem(endpoint: &str, other_endpoint: &str) -> ProblemReport {
+    let what = format!("{endpoint} and {other_endpoint} belong to different clusters");
     let advice = "correct the endpoints, or if these should be one cluster, choose one";
     ProblemReport::new("WARNING", "other_cluster", what, advice)
 }

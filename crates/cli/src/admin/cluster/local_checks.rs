@@ -34,8 +34,9 @@ pub async fn set(
         return Ok(Printout::result("OFF").note("Every check asks a majority again."));
     };
 
-    let trimmed = |all: Vec<String>| Vec::from_iter(all.iter().map(|kind| kind.trim().to_owned()));
-    let kinds = admin.enable_local_checks(&trimmed(kinds), &trimmed(except), timeout).await?;
+    let trim_all =
+        |names: Vec<String>| Vec::from_iter(names.iter().map(|kind| kind.trim().to_owned()));
+    let kinds = admin.enable_local_checks(&trim_all(kinds), &trim_all(except), timeout).await?;
 
     let note = "Each node checks access tokens, sessions and these records by itself. Revocations \
                 wait for all members, and for 1.1 s while one is away.";
@@ -50,7 +51,7 @@ pub fn notes(status: &ClusterStatus) -> Vec<String> {
     }
 
     let shares: Vec<String> = status.members.iter().filter_map(format_local_share).collect();
-    let shares = if shares.is_empty() {
+    let share_note = if shares.is_empty() {
         "Local checks are on, and nothing was checked yet".to_owned()
     } else {
         format!("Checks answered locally: {}", shares.join(", "))
@@ -67,13 +68,13 @@ pub fn notes(status: &ClusterStatus) -> Vec<String> {
         Some(format!("The latest revocation waited {ms} ms for node {node}"))
     });
 
-    [shares].into_iter().chain(delay_note).collect()
+    [share_note].into_iter().chain(delay_note).collect()
 }
 
 /// Formats the percentage of checks that a member served without asking a quorum. Returns `None` if
 /// it has reported no checks.
 fn format_local_share(member: &Member) -> Option<String> {
-    let (local, by_round) = member.checks.checks_local.zip(member.checks.checks_by_round)?;
-    let percent = (local * 100).checked_div(local + by_round)?;
+    let (local, by_quorum) = member.checks.checks_local.zip(member.checks.checks_by_round)?;
+    let percent = (local * 100).checked_div(local + by_quorum)?;
     Some(format!("{percent} % at node {}", member.node_id))
 }

@@ -150,7 +150,7 @@ fn round_trips_note(members: &[Member]) -> Option<String> {
             let pair = (member.node_id.min(*other), member.node_id.max(*other));
             pairs
                 .entry(pair)
-                .and_modify(|known| *known = (*known).min(*round_trip))
+                .and_modify(|shortest| *shortest = (*shortest).min(*round_trip))
                 .or_insert(*round_trip);
         }
     }
@@ -159,25 +159,25 @@ fn round_trips_note(members: &[Member]) -> Option<String> {
         |id| members.iter().any(|member| member.node_id == id && member.reachable == Some(false));
     pairs.retain(|&(a, b), _| !is_unreachable(a) && !is_unreachable(b));
 
-    let show = |((a, b), round_trip): (&(u64, u64), &Duration)| {
+    let format_pair = |((a, b), round_trip): (&(u64, u64), &Duration)| {
         format!("{a}–{b} {:.1} ms", round_trip.as_secs_f64() * 1_000.0)
     };
-    let pairs: Vec<String> = pairs.iter().map(show).collect();
+    let pairs: Vec<String> = pairs.iter().map(format_pair).collect();
     (!pairs.is_empty()).then(|| format!("Round trips: {}", pairs.join(", ")))
 }
 
 /// Returns a note with each member's priority for becoming the leader, unless all priorities are
 /// equal.
 fn priorities_note(members: &[Member]) -> Option<String> {
-    let known =
+    let known_priorities =
         || members.iter().filter_map(|member| Some((member.node_id, member.leader_priority?)));
-    let (_, first) = known().next()?;
-    let all: Vec<String> =
-        known().map(|(node, priority)| format!("node {node} has {priority}")).collect();
+    let (_, first) = known_priorities().next()?;
+    let descriptions: Vec<String> =
+        known_priorities().map(|(node, priority)| format!("node {node} has {priority}")).collect();
 
-    known()
+    known_priorities()
         .any(|(_, priority)| priority != first)
-        .then(|| format!("Leader priorities: {}", all.join(", ")))
+        .then(|| format!("Leader priorities: {}", descriptions.join(", ")))
 }
 
 /// Returns the names in the members' certificates, if any member has presented one.
@@ -283,7 +283,7 @@ fn member_table(status: &ClusterStatus) -> Printout {
         });
 
     // The problem that makes the node unready gets its own note, and must not be listed twice.
-    let (readiness_problems, others): (Vec<_>, Vec<_>) = status
+    let (readiness_problems, other_problems): (Vec<_>, Vec<_>) = status
         .problems
         .iter()
         .partition(|problem| Some(&problem.what) == status.not_ready.as_ref());
@@ -316,7 +316,7 @@ fn member_table(status: &ClusterStatus) -> Printout {
         .notes(local_checks::notes(status))
         .notes(pending_level_note(status))
         .notes(not_ready.map(|reason| format!("Not ready: {reason}")))
-        .notes(others.into_iter().map(|problem| capitalized(&sentence(problem))))
+        .notes(other_problems.into_iter().map(|problem| capitalized(&sentence(problem))))
         .notes(certificate_names_note(&status.members))
         .notes(status.unprotected.iter().map(|text| format!("Not protected: {text}")))
 }

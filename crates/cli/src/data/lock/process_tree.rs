@@ -6,12 +6,12 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 /// Sends a signal to all descendants of `root`, and returns their number.
 pub fn signal_descendants(root: u32, signal: Signal) -> usize {
-    let found = descendants(root, &read_process_table());
-    for pid in found.iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
+    let pids = descendants(root, &read_process_table());
+    for pid in pids.iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
         // Errors are ignored, because the process may have just exited.
         let _ = kill_process(pid, signal);
     }
-    found.len()
+    pids.len()
 }
 
 /// Reaps this process's zombie children, except `awaited_child`, which the caller waits for.
@@ -53,17 +53,17 @@ fn parse_stat(stat: &str) -> Option<Process> {
 
 /// Returns the descendants of `root`, parents first, so that a killed parent can't respawn a child.
 fn descendants(root: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
-    let mut found = vec![root];
+    let mut queue = vec![root];
     let mut next = 0;
-    while let Some(parent) = found.get(next).copied() {
+    while let Some(parent) = queue.get(next).copied() {
         let children =
             processes.iter().filter(|(_, info)| info.parent == parent && !info.is_zombie);
-        found.extend(children.map(|(pid, _)| *pid));
+        queue.extend(children.map(|(pid, _)| *pid));
         next += 1;
     }
 
     // Leave out `root` itself.
-    found.split_off(1)
+    queue.split_off(1)
 }
 
 #[cfg(test)]

@@ -290,15 +290,20 @@ impl Operation {
             },
             Self::DeleteRecords { kind, index_key } => Step::delete_records(kind, index_key.0),
             Self::Consume(consume) => {
-                let new = Consumption::new(consume.kind, consume.key.0);
+                let consumption = Consumption::new(consume.kind, consume.key.0);
                 let family = consume.family.map(|family| family.0);
-                let new = with!(new, family = family, guesser = consume.guesser);
-                let new = if consume.revoke_on_replay { new.revoke_on_replay() } else { new };
-                let new = if consume.keep_value { new.keep_value() } else { new };
+                let consumption = with!(consumption, family = family, guesser = consume.guesser);
+                let consumption = if consume.revoke_on_replay {
+                    consumption.revoke_on_replay()
+                } else {
+                    consumption
+                };
+                let consumption =
+                    if consume.keep_value { consumption.keep_value() } else { consumption };
                 let preconditions = consume.preconditions.iter();
-                Step::consume(
-                    preconditions.fold(new, |new, (name, value)| new.precondition(name, value)),
-                )
+                Step::consume(preconditions.fold(consumption, |consumption, (name, value)| {
+                    consumption.precondition(name, value)
+                }))
             }
             Self::SeenOnce(proof) => {
                 let issued_at = UnixMs(proof.issued_at_unix_ms.unwrap_or_default());
@@ -347,18 +352,18 @@ fn pairs(texts: &StringMap) -> impl Iterator<Item = (&str, &str)> {
 
 impl Put {
     fn into_record(self) -> anyhow::Result<NewRecord> {
-        let mut new = NewRecord::new(self.kind, self.key.0).value(self.value);
-        new = match (self.absent, self.version) {
-            (true, None) => new.create_only(),
-            (false, Some(version)) => new.at_version(version),
-            (false, None) => new,
+        let mut record = NewRecord::new(self.kind, self.key.0).value(self.value);
+        record = match (self.absent, self.version) {
+            (true, None) => record.create_only(),
+            (false, Some(version)) => record.at_version(version),
+            (false, None) => record,
             (true, Some(_)) => {
                 return Err(Usage::error("put_record: set absent or version, not both"));
             }
         };
 
-        new = with!(
-            new,
+        record = with!(
+            record,
             created_at = self.created.map(|position| Position(position.0)),
             lifetime = self.lifetime.map(|lifetime| lifetime.0),
             subject = self.subject,
@@ -369,9 +374,9 @@ impl Put {
             family = self.family.map(|family| family.0)
         );
 
-        new = self.index.iter().fold(new, |new, key| new.index_key(key.0));
+        record = self.index.iter().fold(record, |record, key| record.index_key(key.0));
         let preconditions = self.preconditions.iter();
-        Ok(preconditions.fold(new, |new, (name, value)| new.precondition(name, value)))
+        Ok(preconditions.fold(record, |record, (name, value)| record.precondition(name, value)))
     }
 }
 
@@ -390,7 +395,7 @@ impl Update {
 
 impl Create {
     fn into_step(self) -> anyhow::Result<Step> {
-        let new = with!(
+        let request = with!(
             NewFamily::new(self.subject, self.client),
             family = self.family.map(|family| family.0),
             device = self.device,
@@ -401,14 +406,15 @@ impl Create {
             idle = self.idle.map(|duration| duration.0),
             grace = self.grace.map(|duration| duration.0)
         );
-        let new = if self.grace_until_used { new.grace_until_used() } else { new };
+        let request = if self.grace_until_used { request.grace_until_used() } else { request };
         let attributes = pairs(&self.attributes);
-        let new = attributes.fold(new, |new, (name, value)| new.attribute(name, value));
+        let request =
+            attributes.fold(request, |request, (name, value)| request.attribute(name, value));
 
         Ok(if self.opaque {
-            Step::create_opaque_family(new, &mint()?)
+            Step::create_opaque_family(request, &mint()?)
         } else {
-            Step::create_family(new)
+            Step::create_family(request)
         })
     }
 }
@@ -466,14 +472,15 @@ fn printout(response: Transacted) -> anyhow::Result<Printout> {
 
 /// Formats the result of one operation as a table row.
 fn format_row(index: usize, outcome: &Value) -> [String; 3] {
-    let text = |name: &str| outcome[name].as_str().map(str::to_owned);
-    let result = match text("reason") {
+    let string_field = |name: &str| outcome[name].as_str().map(str::to_owned);
+    let result = match string_field("reason") {
         Some(reason) => format!("REFUSED ({reason})"),
-        None => text("result").unwrap_or_default(),
+        None => string_field("result").unwrap_or_default(),
     };
     let version = || outcome["version"].as_u64().map(|version| format!("version {version}"));
-    let more = text("token").or_else(|| text("value")).or_else(|| text("message"));
-    [index.to_string(), result, more.or_else(version).unwrap_or_default()]
+    let details =
+        string_field("token").or_else(|| string_field("value")).or_else(|| string_field("message"));
+    [index.to_string(), result, details.or_else(version).unwrap_or_default()]
 }
 
 fn issued<T>(result: &str, token: &str, issued: &Issued<T>) -> Value {

@@ -52,11 +52,11 @@ pub(super) async fn list(
     };
 
     let has_more = events.len() > limit;
-    let unmatched = (kind == EventKind::Revocation && !events.is_empty())
+    let unmatched_note = (kind == EventKind::Revocation && !events.is_empty())
         .then_some("A logout is listed even if it found no login to end.");
     let other_lists_note = (kind == EventKind::Revocation)
         .then_some("--suspensions and --thefts show the other lists.");
-    let addresses = (kind == EventKind::Theft && !events.is_empty())
+    let addresses_note = (kind == EventKind::Theft && !events.is_empty())
         .then_some("jeton why SUBJECT shows the addresses.");
 
     let events = events.into_iter().take(limit).map(printout);
@@ -64,9 +64,9 @@ pub(super) async fn list(
         .legend(&[("POSITION", "is its place in the order of all writes")])
         .json("more", has_more)
         .json("gap", gap.clone())
-        .notes(unmatched)
+        .notes(unmatched_note)
         .notes(other_lists_note)
-        .notes(addresses)
+        .notes(addresses_note)
         .notes(has_more.then_some("There are more: raise --limit."))
         .notes(gap))
 }
@@ -86,14 +86,14 @@ pub(super) async fn find(
             let page = admin.list_events(tenant, kind, &token, deadline).await?;
             // Revocations are listed newest first, so a page with an older position is the last
             // that can contain the event.
-            let is_past = kind == EventKind::Revocation
+            let has_older_event = kind == EventKind::Revocation
                 && page.events.iter().any(|event| event.position < position.0);
             if let Some(event) = page.events.into_iter().find(|event| event.position == position.0)
             {
                 return Ok(Some(printout(event).ordered(["position"])));
             }
 
-            page_token = non_empty(page.next_page_token).filter(|_| !is_past);
+            page_token = non_empty(page.next_page_token).filter(|_| !has_older_event);
         }
     }
     Ok(None)

@@ -41,7 +41,7 @@ pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow
     };
 
     // The reply is a flat list of alternating field names and values.
-    let text = |name: &str| {
+    let field_value = |name: &str| {
         fields.chunks_exact(2).find_map(|pair| match pair {
             [RedisAnswer::Text(field), RedisAnswer::Text(value)] if field == name => {
                 Some(String::from_utf8_lossy(value).into_owned())
@@ -50,7 +50,10 @@ pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow
         })
     };
 
-    let state = OWNERSHIP_STATES.into_iter().find(|state| text("state").as_deref() == Some(*state));
+    let state =
+        OWNERSHIP_STATES.into_iter().find(|state| field_value("state").as_deref() == Some(*state));
     let printout = Printout::result(state.unwrap_or("UNKNOWN"));
-    Ok(printout.field_if("subject", text("subject")).field_if("reason", text("reason")))
+    Ok(printout
+        .field_if("subject", field_value("subject"))
+        .field_if("reason", field_value("reason")))
 }

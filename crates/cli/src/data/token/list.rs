@@ -92,24 +92,24 @@ impl FilterArgs {
 /// requested.
 pub async fn list(
     args: &ListArgs,
-    tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
+    connect_tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
     timeout: std::time::Duration,
 ) -> anyhow::Result<Printout> {
     let limit = args.limit;
     let families = args.filter.to_query()?;
-    let tenant = tenant().await?;
+    let tenant = connect_tenant().await?;
 
     let mut rows = Vec::new();
-    let mut next = args.page.clone();
+    let mut page_token = args.page.clone();
     loop {
         let remaining = limit - u32::try_from(rows.len()).unwrap_or(limit);
         let query = families.clone().page_size(remaining);
-        let read = tenant.list_families(&query, next.as_deref(), timeout).await?;
+        let read = tenant.list_families(&query, page_token.as_deref(), timeout).await?;
         let Read { value: FamilyPage { families, next: cursor }, position, .. } = read;
         rows.extend(families.into_iter().map(printout));
-        next = cursor;
+        page_token = cursor;
 
-        if next.is_none() || rows.len() >= limit as usize {
+        if page_token.is_none() || rows.len() >= limit as usize {
             let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
             let hint = (rows.is_empty() && !args.filter.ended).then_some(
                 "This list has only active logins: --ended adds ended and suspended ones.",
@@ -118,7 +118,7 @@ pub async fn list(
                 ("GENERATION", "counts the refreshes"),
                 ("IDLE", "is how long the login may stay unused"),
             ]);
-            return Ok(page.next_page(next, position));
+            return Ok(page.next_page(page_token, position));
         }
     }
 }
@@ -133,11 +133,11 @@ fn printout(view: FamilyView) -> Printout {
 /// Counts the families that match the filter, and formats the count.
 pub async fn count(
     args: &FilterArgs,
-    tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
+    connect_tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
     timeout: std::time::Duration,
 ) -> anyhow::Result<Printout> {
     let families = args.to_query()?;
-    let read = tenant().await?.count_families(&families, timeout).await?;
+    let read = connect_tenant().await?.count_families(&families, timeout).await?;
     let FamilyCount { families, at_least } = read.value;
 
     let prefix = if at_least { "at least " } else { "" };

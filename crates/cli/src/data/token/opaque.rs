@@ -109,13 +109,16 @@ mod tests {
         let token = mint().unwrap();
         let text = token.expose();
         for pasted in [format!("{text}\r\n"), format!("\"{text}\""), format!("Bearer {text}")] {
-            let TokenArgument::Opaque(read) = TokenArgument::parse(&pasted).unwrap() else {
+            let TokenArgument::Opaque(parsed) = TokenArgument::parse(&pasted).unwrap() else {
                 panic!("expected an opaque token")
             };
-            assert_eq!(read, token);
+            assert_eq!(parsed, token);
         }
 
-        assert!(TokenArgument::parse(&format!("{text}\n{text}")).is_err(), "two tokens in one text");
+        assert!(
+            TokenArgument::parse(&format!("{text}\n{text}")).is_err(),
+            "two tokens in one text"
+        );
     }
 
     #[test]

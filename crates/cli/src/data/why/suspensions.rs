@@ -58,11 +58,11 @@ pub async fn notes(
         })
     });
 
-    let sentence = |(description, flag)| {
+    let format_lines = |(description, flag)| {
         let command = format!("  jeton resume --tenant{} {flag}", quote_flag_value(tenant));
         [format!("{description}. To lift that, run:"), command, String::new()]
     };
-    root_notes.chain(login_notes).flat_map(sentence).collect()
+    root_notes.chain(login_notes).flat_map(format_lines).collect()
 }
 
 async fn list_suspensions(

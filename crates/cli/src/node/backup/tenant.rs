@@ -60,13 +60,15 @@ pub async fn restore(
     selection: &Selection,
     timeout: Duration,
 ) -> anyhow::Result<Printout> {
-    selection.check(&records, tenant)?;
+    selection.validate_kinds(&records, tenant)?;
 
     // Kinds of records that hold logins are never restored. Ask the cluster which kinds those are,
     // because a kind may have been declared so after the backup was taken.
-    let declared = admin.record_kinds_with_logins(tenant.id().as_str(), timeout).await?;
+    let declared_kinds = admin.record_kinds_with_logins(tenant.id().as_str(), timeout).await?;
     let holds_logins = |name: &str| {
-        declared.iter().any(|(kind, _, logins)| kind.as_str() == name && *logins == Some(true))
+        declared_kinds
+            .iter()
+            .any(|(kind, _, logins)| kind.as_str() == name && *logins == Some(true))
     };
     if let Some(requested) = selection.kinds.iter().find(|requested| holds_logins(requested)) {
         return Err(Usage::error(format!(
@@ -76,7 +78,7 @@ pub async fn restore(
 
     // `counts` is indexed by `Outcome`.
     let mut counts = [0_u64; 4];
-    let mut kinds = BTreeMap::<String, u64>::new();
+    let mut restored_by_kind = BTreeMap::<String, u64>::new();
     while let Some(mut page) = records.next_records()? {
         page.retain(|record| {
             selection.includes_kind(record.kind.as_str()) && !holds_logins(record.kind.as_str())
@@ -90,7 +92,7 @@ pub async fn restore(
         while let Some((kind, outcome)) = puts.try_next().await.map_err(with_advice)? {
             counts[outcome as usize] += 1;
             if outcome == Outcome::Restored {
-                *kinds.entry(kind).or_default() += 1;
+                *restored_by_kind.entry(kind).or_default() += 1;
             }
         }
     }
@@ -101,7 +103,9 @@ pub async fn restore(
         "These records {verb} valid again, also if they were deleted on purpose, expired or were \
          erased since the backup:"
     );
-    let kinds = kinds.into_iter().map(|(kind, records)| (tenant.id().to_string(), kind, records));
+    let kinds = restored_by_kind
+        .into_iter()
+        .map(|(kind, records)| (tenant.id().to_string(), kind, records));
     let [restored, replaced, existing, ended] = counts;
 
     Ok(Printout::result(result)
@@ -133,7 +137,7 @@ impl Selection {
     }
 
     /// Rejects a `--kind` that has no restorable records, since it is probably misspelt.
-    fn check(&self, records: &TenantRecords, tenant: &Tenant) -> anyhow::Result<()> {
+    fn validate_kinds(&self, records: &TenantRecords, tenant: &Tenant) -> anyhow::Result<()> {
         let kinds =
             records.backup.survey.restorable_kinds().filter(|(owner, ..)| *owner == tenant.id());
         let kinds: Vec<&str> = kinds.map(|(_, kind, _)| kind.as_str()).collect();

@@ -17,32 +17,37 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// Creates the example logins, unless the tenant already has data from an earlier run.
 pub(super) async fn create(tenant: &Tenant) -> Result<()> {
-    let found = tenant.count_all_matching(&Cut::of_whole_tenant(), CALL_TIMEOUT).await?;
-    if found.families + found.sessions + found.records + found.redis_keys > 0 {
+    let counts = tenant.count_all_matching(&Cut::of_whole_tenant(), CALL_TIMEOUT).await?;
+    if counts.families + counts.sessions + counts.records + counts.redis_keys > 0 {
         return Ok(());
     }
 
     for (index, user) in USERS.into_iter().enumerate() {
         let session = format!("sid-{user}");
         let ip = format!("198.51.100.{}", 11 + index);
-        let browser = NewSession::new(&session, user).device("laptop").attribute("ip", &ip);
-        tenant.create_session(browser, CALL_TIMEOUT).await?;
-        let web = NewRecord::new("web_session", digest(&session)).subject(user).lifetime(DAY);
-        tenant.put_record(web, CALL_TIMEOUT).await?;
+        let new_session = NewSession::new(&session, user).device("laptop").attribute("ip", &ip);
+        tenant.create_session(new_session, CALL_TIMEOUT).await?;
+        let web_session =
+            NewRecord::new("web_session", digest(&session)).subject(user).lifetime(DAY);
+        tenant.put_record(web_session, CALL_TIMEOUT).await?;
 
         // Each user logs in to between one and three apps.
         for (app, device) in APPS.into_iter().take(3 - index % 3) {
             let login = NewFamily::new(user, app).device(device).ip(&ip).grace(Duration::ZERO);
             let login = if app == "web" { login.session(&session) } else { login };
-            let first =
+            let issued =
                 tenant.create_family(login.attribute("release", "4.1"), CALL_TIMEOUT).await?;
 
-            let refresh = || RotateContext::new(app);
-            tenant.rotate(&first.token, refresh().device(device).ip(&ip), CALL_TIMEOUT).await?;
+            let rotate_context = || RotateContext::new(app);
+            tenant
+                .rotate(&issued.token, rotate_context().device(device).ip(&ip), CALL_TIMEOUT)
+                .await?;
 
             // Simulate a theft: present the spent token again from another address.
             if app == "mobile" && ["alice", "erin"].contains(&user) {
-                tenant.rotate(&first.token, refresh().ip("203.0.113.7"), CALL_TIMEOUT).await?;
+                tenant
+                    .rotate(&issued.token, rotate_context().ip("203.0.113.7"), CALL_TIMEOUT)
+                    .await?;
             }
         }
     }

@@ -134,7 +134,7 @@ mod tests {
     async fn waiting_node_is_reported_ready_after_startup_timeout() {
         let (socket, manager) = UnixDatagram::pair().unwrap();
         manager.set_nonblocking(true).unwrap();
-        let received = || {
+        let receive = || {
             let mut message = [0; 100];
             let length = manager.recv(&mut message).ok()?;
             Some(String::from_utf8_lossy(&message[..length]).into_owned())
@@ -145,16 +145,16 @@ mod tests {
 
         // Before the timeout, only the status is sent.
         assert!(timeout(STARTUP_TIMEOUT / 2, &mut reporter).await.is_err());
-        assert_eq!([received(), received()], [Some("STATUS=waits".to_owned()), None]);
+        assert_eq!([receive(), receive()], [Some("STATUS=waits".to_owned()), None]);
 
         // After the timeout, the node counts as started although it is still waiting.
         assert!(timeout(STARTUP_TIMEOUT, &mut reporter).await.is_err());
-        assert_eq!(received().as_deref(), Some("READY=1"));
-        assert_eq!(received().as_deref(), Some("STATUS=waits"));
+        assert_eq!(receive().as_deref(), Some("READY=1"));
+        assert_eq!(receive().as_deref(), Some("STATUS=waits"));
 
         // Once the node is ready, the status is cleared.
         not_ready_reason.send(None).unwrap();
         assert!(timeout(STARTUP_TIMEOUT, &mut reporter).await.is_err());
-        assert_eq!([received(), received()], [Some("READY=1\nSTATUS=".to_owned()), None]);
+        assert_eq!([receive(), receive()], [Some("READY=1\nSTATUS=".to_owned()), None]);
     }
 }

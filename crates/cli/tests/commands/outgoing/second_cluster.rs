@@ -6,7 +6,7 @@ use crate::{jeton, json, stderr_text};
 const REDIS_GET_REQUEST: &str = "*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nQUIT\r\n";
 
 #[tokio::test]
-async fn younger_cluster_yields_callers_to_older_cluster() {
+async fn newer_cluster_stops_serving_after_discovering_older_cluster() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let older = Node::start(dirs[0].path(), "", "").await;
     let younger = Node::start(dirs[1].path(), "", "").await;
@@ -42,7 +42,7 @@ async fn younger_cluster_yields_callers_to_older_cluster() {
 }
 
 #[tokio::test]
-async fn cluster_with_logins_yields_once_older_cluster_has_logins() {
+async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     // `stray` is the older cluster, but only the newer cluster, `real`, gets logins.
     let stray = Node::start(dirs[0].path(), "", "").await;

@@ -27,7 +27,7 @@ async fn accept_tunnel(proxy: &TcpListener, collector: &str) -> TcpStream {
 }
 
 /// Sends a request with a sampled `traceparent` header, so that the node records spans.
-async fn make_spans(node: &Node) {
+async fn send_traced_request(node: &Node) {
     assert_eq!(code(&jeton("tenant create acme", &node.address).await), 0);
 
     let body = r#"{"tenant":"acme","session":"s","subject":"alice"}"#;
@@ -59,7 +59,7 @@ async fn span_export_uses_otel_variables_retries_and_counts_lost_spans() {
         proxy.local_addr().unwrap()
     );
     let node = Node::start(dir.path(), "", &variables).await;
-    make_spans(&node).await;
+    send_traced_request(&node).await;
 
     // The collector fails the first export with 503. It accepts the retry, but rejects two spans.
     let partial_success =
@@ -95,7 +95,7 @@ async fn proxy_authentication_failure_is_logged() {
     let collector = free_address().unwrap();
     let variables = format!("HTTP_PROXY={address} OTEL_EXPORTER_OTLP_ENDPOINT=http://{collector}");
     let node = Node::start(dir.path(), "", &variables).await;
-    make_spans(&node).await;
+    send_traced_request(&node).await;
 
     // The proxy rejects every request with 407 Proxy Authentication Required.
     tokio::spawn(async move {

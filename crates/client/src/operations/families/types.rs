@@ -25,7 +25,7 @@ use crate::operations::records::types::Consumption;
 /// A family to create: the refresh tokens of one authorization.
 #[derive(Debug, Clone)]
 pub struct NewFamily {
-    checks: Validator,
+    validator: Validator,
     create: CreateFamily,
     family: Option<FamilyId>,
     code: Option<Consumption>,
@@ -34,14 +34,14 @@ pub struct NewFamily {
 impl NewFamily {
     /// Describes a family for the authorization that `subject` gave to `client`.
     pub fn new(subject: impl IntoId<SubjectId>, client: impl IntoId<ClientId>) -> Self {
-        let mut checks = Validator::default();
-        let subject = checks.required("subject", subject);
-        let client = checks.required("client", client);
+        let mut validator = Validator::default();
+        let subject = validator.required("subject", subject);
+        let client = validator.required("client", client);
         // These zeros are placeholders, which `into_command` replaces.
         let family = FamilyId([0; 16]);
         let digest = SecretDigest([0; 16]);
         let create = CreateFamily::new(family, digest, subject, client);
-        Self { checks, create, family: None, code: None }
+        Self { validator, create, family: None, code: None }
     }
 
     /// Builds the command. The family gets `generated_id` unless the caller has set an id.
@@ -51,7 +51,7 @@ impl NewFamily {
         digest: SecretDigest,
         opaque: bool,
     ) -> Result<CreateFamily, Error> {
-        self.checks.finish()?;
+        self.validator.finish()?;
         let code = self.code.map(Consumption::into_command).transpose()?.map(Box::new);
         let family = self.family.unwrap_or(generated_id);
         Ok(CreateFamily { family, digest, opaque, code, ..self.create })
@@ -65,7 +65,7 @@ setters!(self: NewFamily {
 
     /// Sets the device that the family is for.
     pub fn device(device: impl IntoId<DeviceId>) =>
-        self.create.device = self.checks.id("device", device);
+        self.create.device = self.validator.id("device", device);
 
     /// Binds the family's tokens to a DPoP key: its JWK thumbprint, base64url (RFC 9449 §6.1).
     pub fn jkt(thumbprint: &str) => self.create.binding.jkt = Some(thumbprint.into());
@@ -117,12 +117,13 @@ setters!(self: NewFamily {
     /// Binds the family to one of its subject's sessions, so that ending the session also ends the
     /// family. By default, a family is independent of sessions ("offline access").
     pub fn session(session: impl IntoId<SessionId>) =>
-        self.create.session = self.checks.id("session", session);
+        self.create.session = self.validator.id("session", session);
 
     /// Sets the family's grant, a name of your choice that need not be created first. Revoking the
     /// grant ([`crate::Cut::of_grant`]) revokes the family. Defaults to the grant of the family's
     /// code, if any. A grant can have at most 1,000 families.
-    pub fn grant(grant: impl IntoId<GrantId>) => self.create.grant = self.checks.id("grant", grant);
+    pub fn grant(grant: impl IntoId<GrantId>) =>
+        self.create.grant = self.validator.id("grant", grant);
 
     /// Sets the parent family in a token exchange (RFC 8693). The new family ends when its parent
     /// ends, for any reason. A chain of exchanges is at most 64 deep.
@@ -138,7 +139,7 @@ create_data_setters!(NewFamily);
 /// The OAuth client that requests a rotation, and the origin of its request.
 #[derive(Debug, Clone)]
 pub struct RotateContext {
-    checks: Validator,
+    validator: Validator,
     client: ClientId,
     pub(crate) binding: Binding,
     pub(crate) origin: Origin,
@@ -149,10 +150,10 @@ pub struct RotateContext {
 impl RotateContext {
     /// Creates the context for the OAuth client that presents the token.
     pub fn new(client: impl IntoId<ClientId>) -> Self {
-        let mut checks = Validator::default();
-        let client = checks.required("client", client);
+        let mut validator = Validator::default();
+        let client = validator.required("client", client);
         Self {
-            checks,
+            validator,
             client,
             binding: Binding::default(),
             origin: Origin::default(),
@@ -162,7 +163,7 @@ impl RotateContext {
     }
 
     pub(crate) fn validate(&self) -> Result<&ClientId, Error> {
-        self.checks.finish().map(|()| &self.client)
+        self.validator.finish().map(|()| &self.client)
     }
 }
 
@@ -175,7 +176,7 @@ setters!(self: RotateContext {
     /// Sets the device that presents the token. It appears in events, and does not affect the
     /// result.
     pub fn device(device: impl IntoId<DeviceId>) =>
-        self.origin.device = self.checks.id("origin.device", device);
+        self.origin.device = self.validator.id("origin.device", device);
 
     /// Sets the IP address from which the token was presented. It appears in events, and does not
     /// affect the result.
@@ -192,7 +193,7 @@ binding_setters!(RotateContext);
 /// The options of a token validation: the expected client and keys, and the read consistency.
 #[derive(Debug, Clone, Default)]
 pub struct Check {
-    pub(crate) checks: Validator,
+    pub(crate) validator: Validator,
     pub(crate) client: Option<ClientId>,
     pub(crate) binding: Binding,
     pub(crate) consistency: Consistency,
@@ -209,7 +210,8 @@ impl Check {
 
 setters!(self: Check {
     /// Accepts the token only if it belongs to this client.
-    pub fn client(client: impl IntoId<ClientId>) => self.client = self.checks.id("client", client);
+    pub fn client(client: impl IntoId<ClientId>) =>
+        self.client = self.validator.id("client", client);
 
     /// Sets the read consistency.
     pub fn consistency(consistency: Consistency) => self.consistency = consistency;

@@ -74,7 +74,7 @@ crate::debug::redacted_debug!(Pepper: nothing);
 /// [`NewRecord::create_only`] or [`NewRecord::at_version`] is set.
 #[derive(Debug, Clone)]
 pub struct NewRecord {
-    checks: Validator,
+    validator: Validator,
     put: PutRecord,
     pub(crate) request: Option<RequestId>,
 }
@@ -82,9 +82,9 @@ pub struct NewRecord {
 impl NewRecord {
     /// Describes a record of `kind` with the key `key`.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
-        let mut checks = Validator::default();
+        let mut validator = Validator::default();
         let put = PutRecord {
-            kind: checks.required("kind", kind),
+            kind: validator.required("kind", kind),
             key,
             when: PutWhen::Always,
             value: Bytes::new(),
@@ -99,13 +99,13 @@ impl NewRecord {
             made_from: None,
             created: None,
         };
-        Self { checks, put, request: None }
+        Self { validator, put, request: None }
     }
 
     pub(crate) fn into_command(mut self) -> Result<PutRecord, Error> {
-        self.checks.finish()?;
+        self.validator.finish()?;
         self.put.index.sort();
-        sort(&mut self.put.preconditions);
+        sort_by_name(&mut self.put.preconditions);
         Ok(self.put)
     }
 }
@@ -142,23 +142,23 @@ setters!(self: NewRecord {
     /// Sets the record's grant, a name of your choice that need not be created first. Revoking the
     /// grant ([`crate::Cut::of_grant`]) revokes the record.
     pub fn grant(grant: impl IntoId<GrantId>) =>
-        self.put.roots.grant = self.checks.id("roots.grant", grant);
+        self.put.roots.grant = self.validator.id("roots.grant", grant);
 
     /// Sets the record's subject. Revoking that subject also revokes the record.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
-        self.put.roots.subject = self.checks.id("roots.subject", subject);
+        self.put.roots.subject = self.validator.id("roots.subject", subject);
 
     /// Sets the record's OAuth client. Revoking that client also revokes the record.
     pub fn client(client: impl IntoId<ClientId>) =>
-        self.put.roots.client = self.checks.id("roots.client", client);
+        self.put.roots.client = self.validator.id("roots.client", client);
 
     /// Sets the record's session. The record becomes invalid when that session ends.
     pub fn session(session: impl IntoId<SessionId>) =>
-        self.put.roots.session = self.checks.id("roots.session", session);
+        self.put.roots.session = self.validator.id("roots.session", session);
 
     /// Sets the record's device. Revoking that device also revokes the record.
     pub fn device(device: impl IntoId<DeviceId>) =>
-        self.put.roots.device = self.checks.id("roots.device", device);
+        self.put.roots.device = self.validator.id("roots.device", device);
 
     /// Sets the family that the record depends on. The record becomes invalid when that family is
     /// revoked or expires.
@@ -181,7 +181,7 @@ setters!(self: NewRecord {
     /// Revocations since the source was created also apply to the new record. The new record
     /// inherits the source's grant unless it sets its own.
     pub fn made_from(kind: impl IntoId<RecordKind>, key: KeyDigest) => {
-        let kind = self.checks.id("made_from.kind", kind);
+        let kind = self.validator.id("made_from.kind", kind);
         self.put.made_from = kind.map(|kind| RecordKey { kind, key });
     };
 });
@@ -192,7 +192,7 @@ request_id_setter!(NewRecord, "change");
 /// keys and the roots.
 #[derive(Debug, Clone)]
 pub struct RecordUpdate {
-    checks: Validator,
+    validator: Validator,
     update: UpdateRecord,
     pub(crate) request: Option<RequestId>,
 }
@@ -201,13 +201,13 @@ impl RecordUpdate {
     /// Creates an update of the record of `kind` with the key `key`. An update without changes only
     /// restarts the record's idle lifetime.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
-        let mut checks = Validator::default();
-        let update = UpdateRecord::touch(checks.required("kind", kind), key);
-        Self { checks, update, request: None }
+        let mut validator = Validator::default();
+        let update = UpdateRecord::touch(validator.required("kind", kind), key);
+        Self { validator, update, request: None }
     }
 
     pub(crate) fn into_command(mut self) -> Result<UpdateRecord, Error> {
-        self.checks.finish()?;
+        self.validator.finish()?;
         if let Some(index) = &mut self.update.index {
             index.sort();
         }
@@ -244,14 +244,14 @@ fn precondition(name: &str, value: &[u8]) -> Precondition {
     Precondition { name: name.into(), digest: digest(value) }
 }
 
-fn sort(preconditions: &mut [Precondition]) {
+fn sort_by_name(preconditions: &mut [Precondition]) {
     preconditions.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
 /// A request to consume a record, with the preconditions that the caller presents.
 #[derive(Debug, Clone)]
 pub struct Consumption {
-    checks: Validator,
+    validator: Validator,
     consume: Consume,
     pub(crate) request: Option<RequestId>,
 }
@@ -259,9 +259,9 @@ pub struct Consumption {
 impl Consumption {
     /// Creates a request to consume the record of `kind` with the key `key`.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
-        let mut checks = Validator::default();
+        let mut validator = Validator::default();
         let consume = Consume {
-            kind: checks.required("kind", kind),
+            kind: validator.required("kind", kind),
             key,
             preconditions: Vec::new(),
             guesser: None,
@@ -269,12 +269,12 @@ impl Consumption {
             revoke_on_replay: false,
             keep_value: false,
         };
-        Self { checks, consume, request: None }
+        Self { validator, consume, request: None }
     }
 
     pub(crate) fn into_command(mut self) -> Result<Consume, Error> {
-        self.checks.finish()?;
-        sort(&mut self.consume.preconditions);
+        self.validator.finish()?;
+        sort_by_name(&mut self.consume.preconditions);
         Ok(self.consume)
     }
 }

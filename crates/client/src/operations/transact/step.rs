@@ -21,10 +21,10 @@ use crate::token::RefreshToken;
 /// One operation of a transaction. It takes the same arguments as a single call, except for the
 /// request id.
 #[derive(Clone)]
-pub struct Step(Result<Kind, Error>);
+pub struct Step(Result<StepKind, Error>);
 
 #[derive(Clone)]
-enum Kind {
+enum StepKind {
     /// A step for which the client generates no secret. Contains the command, and the MAC of the
     /// native token that it presents, if any.
     Plain(Part, Option<Mac>),
@@ -38,9 +38,9 @@ impl std::fmt::Debug for Step {
     /// Leaves out tokens, keys and values.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = match &self.0 {
-            Ok(Kind::Plain(part, _)) => part.name(),
-            Ok(Kind::CreateFamily(_) | Kind::CreateOpaqueFamily(..)) => "create_family",
-            Ok(Kind::Rotate(..) | Kind::RotateOpaque(..)) => "rotate",
+            Ok(StepKind::Plain(part, _)) => part.name(),
+            Ok(StepKind::CreateFamily(_) | StepKind::CreateOpaqueFamily(..)) => "create_family",
+            Ok(StepKind::Rotate(..) | StepKind::RotateOpaque(..)) => "rotate",
             Err(_) => "invalid",
         };
         f.debug_tuple("Step").field(&name).finish()
@@ -67,7 +67,7 @@ pub(super) enum ResponseContext {
 
 impl Step {
     fn plain(part: Result<Part, Error>) -> Self {
-        Self(part.map(|part| Kind::Plain(part, None)))
+        Self(part.map(|part| StepKind::Plain(part, None)))
     }
 
     /// Creates or replaces a record.
@@ -162,20 +162,20 @@ impl Step {
     /// Creates a family of native tokens and issues its first token.
     #[must_use]
     pub fn create_family(new: NewFamily) -> Self {
-        Self(Ok(Kind::CreateFamily(Box::new(new))))
+        Self(Ok(StepKind::CreateFamily(Box::new(new))))
     }
 
     /// Creates a family of opaque tokens, with `first` as its first token.
     #[must_use]
     pub fn create_opaque_family(new: NewFamily, first: &OpaqueToken) -> Self {
-        Self(Ok(Kind::CreateOpaqueFamily(Box::new(new), first.clone())))
+        Self(Ok(StepKind::CreateOpaqueFamily(Box::new(new), first.clone())))
     }
 
     /// Exchanges a token for its successor. A transaction can rotate each family at most once.
     #[must_use]
     pub fn rotate(token: &RefreshToken, context: RotateContext) -> Self {
         let validation = reject_request_id(context.request);
-        Self(validation.map(|()| Kind::Rotate(token.clone(), Box::new(context))))
+        Self(validation.map(|()| StepKind::Rotate(token.clone(), Box::new(context))))
     }
 
     /// Exchanges an opaque token for `successor`. A transaction can rotate each family at most
@@ -189,13 +189,13 @@ impl Step {
         let token = token.clone();
         let successor = successor.clone();
         let validation = reject_request_id(context.request);
-        Self(validation.map(|()| Kind::RotateOpaque(token, successor, Box::new(context))))
+        Self(validation.map(|()| StepKind::RotateOpaque(token, successor, Box::new(context))))
     }
 
     /// Confirms that the OAuth client received a token.
     pub fn touch(token: &impl Token) -> Self {
         let (token, mac) = token.to_presented();
-        Self(Ok(Kind::Plain(Part::Touch(Touch { token }), mac)))
+        Self(Ok(StepKind::Plain(Part::Touch(Touch { token }), mac)))
     }
 
     /// Changes a family, if its version still equals the version in `update`.
@@ -236,20 +236,20 @@ impl Step {
     /// Builds the step's command, and generates the token secrets that it needs.
     pub(super) fn prepare(self, tenant: &Tenant) -> Result<PreparedStep, Error> {
         Ok(match self.0? {
-            Kind::Plain(part, mac) => {
+            StepKind::Plain(part, mac) => {
                 PreparedStep { part, mac, response_context: ResponseContext::Plain }
             }
-            Kind::CreateFamily(new) => {
+            StepKind::CreateFamily(new) => {
                 let (create, secret) = tenant.prepare_native_family(*new)?;
                 let response_context = ResponseContext::Family(create.family, secret);
                 PreparedStep { part: create.into(), mac: None, response_context }
             }
-            Kind::CreateOpaqueFamily(new, first) => {
+            StepKind::CreateOpaqueFamily(new, first) => {
                 let create = tenant.prepare_opaque_family(*new, (&first).into())?;
                 let response_context = ResponseContext::OpaqueFamily(create.family, first);
                 PreparedStep { part: create.into(), mac: None, response_context }
             }
-            Kind::Rotate(token, context) => {
+            StepKind::Rotate(token, context) => {
                 let prepared = tenant.prepare_native_rotation(&token, *context)?;
                 let part = Part::Rotate(Box::new(prepared.rotate));
                 let mac = Some(prepared.mac);
@@ -259,7 +259,7 @@ impl Step {
                     response_context: ResponseContext::Rotation(prepared.parts),
                 }
             }
-            Kind::RotateOpaque(token, successor, context) => {
+            StepKind::RotateOpaque(token, successor, context) => {
                 let (rotate, parts) =
                     tenant.prepare_opaque_rotation(&token, &successor, *context)?;
                 let response_context = ResponseContext::OpaqueRotation(parts);
@@ -272,7 +272,9 @@ impl Step {
 /// Fails if a step has its own request id, because only the whole transaction may have one.
 fn reject_request_id(request: Option<RequestId>) -> Result<(), Error> {
     match request {
-        Some(_) => Err(Error::violation("request_id", "is set on a step: set it on the transaction")),
+        Some(_) => {
+            Err(Error::violation("request_id", "is set on a step: set it on the transaction"))
+        }
         None => Ok(()),
     }
 }

@@ -14,7 +14,7 @@ use jeton_core::read;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::history::{Action, History, Token, tenant};
-use super::{Marks, wire_round_trip};
+use super::{RevocationIndex, wire_round_trip};
 
 /// The number of times that each comparison outcome has occurred.
 type Coverage = BTreeMap<&'static str, usize>;
@@ -33,12 +33,12 @@ impl Scenario {
     }
 
     fn apply(&mut self, operation: Operation) {
-        let known = self.history.tokens.len();
+        let previous_token_count = self.history.tokens.len();
         let reply = self.history.commit(vec![operation.clone()]).remove(0);
         self.history.record_reply(operation, &reply);
 
         // Remove the device claim from the newly issued tokens, and give them the current lifetime.
-        for token in &mut self.history.tokens[known..] {
+        for token in &mut self.history.tokens[previous_token_count..] {
             token.claims.device = None;
             token.expires_at = reply.at.plus(self.access_ttl);
         }
@@ -55,8 +55,13 @@ impl Scenario {
     }
 
     fn recent_family(&mut self) -> Option<FamilyId> {
-        let back = self.random_below(4) as usize;
-        self.history.tokens.iter().rev().filter_map(|token| token.claims.family).nth(back)
+        let offset_from_newest = self.random_below(4) as usize;
+        self.history
+            .tokens
+            .iter()
+            .rev()
+            .filter_map(|token| token.claims.family)
+            .nth(offset_from_newest)
     }
 
     fn grant(&mut self) -> GrantId {
@@ -101,7 +106,7 @@ impl Scenario {
     }
 
     fn step(&mut self, suspended: &mut Vec<Suspendable>) {
-        self.history.clock.0 += self.random_below(10_000);
+        self.history.elapsed.0 += self.random_below(10_000);
         let operation = match self.random_below(32) {
             0..=3 => return self.login(None),
             4..=10 => {
@@ -110,10 +115,12 @@ impl Scenario {
             }
             11 => Operation::RevokeGrant(RevokeGrant { grant: self.grant(), reason: None }),
             12 => {
-                let Operation::RevokeWhere(mut cut) = self.operation(12) else { unreachable!() };
+                let Operation::RevokeWhere(mut revocation) = self.operation(12) else {
+                    unreachable!()
+                };
                 let region = Some(self.random_below(4).to_string().into());
-                cut.matching = Criteria { region, ..Criteria::default() };
-                Operation::RevokeWhere(cut)
+                revocation.matching = Criteria { region, ..Criteria::default() };
+                Operation::RevokeWhere(revocation)
             }
             13 => {
                 self.access_ttl = DurationMs::from_secs(20 + self.random_below(300));
@@ -153,7 +160,7 @@ impl Scenario {
 
 /// A view that reads the revocation feed directly from the state machine, as a node would send it.
 struct SimulatedView {
-    marks: Marks,
+    marks: RevocationIndex,
     position: Position,
     horizon: HorizonCursor,
 }
@@ -167,14 +174,14 @@ impl SimulatedView {
             let (part, is_last) = snapshot.next_part(&history.tables, meta, &tenant(), 64).unwrap();
             entries.extend(part.into_iter().map(wire_round_trip));
             if is_last {
-                let marks = Marks::from_snapshot(7, &entries);
+                let marks = RevocationIndex::from_snapshot(7, &entries);
                 return Self { marks, position: meta.position, horizon: HorizonCursor::default() };
             }
         }
     }
 
     /// Applies all new events, and then simulates a heartbeat response.
-    fn echo(&mut self, history: &History) {
+    fn receive_heartbeat(&mut self, history: &History) {
         let meta = history.machine.meta();
         for entry in feed::entries(&history.tables, &tenant(), self.position, 10_000).unwrap() {
             if let Some(grown) = self.marks.apply(&wire_round_trip(entry)) {
@@ -229,7 +236,7 @@ fn run(seed: u64, coverage: &mut Coverage) {
     let mut suspended = Vec::new();
     scenario.apply(scenario.ttl_change());
     scenario.apply(Operation::RaiseLevel(Level::RELEASE_0_3));
-    let mut running = SimulatedView::load(&scenario.history);
+    let mut view = SimulatedView::load(&scenario.history);
 
     // For some seeds, write part of the history before the upgrade to the newest level.
     if seed % 3 == 1 {
@@ -244,7 +251,7 @@ fn run(seed: u64, coverage: &mut Coverage) {
         }
         scenario.step(&mut suspended);
         while scenario.random_below(2) == 0 && scenario.sweep() {}
-        running.echo(&scenario.history);
+        view.receive_heartbeat(&scenario.history);
 
         // The view doesn't count as fresh while a sweep still has events to write.
         if feed::is_incomplete(&scenario.history.tables, &tenant()).unwrap() {
@@ -254,15 +261,15 @@ fn run(seed: u64, coverage: &mut Coverage) {
 
         // Occasionally replace the view with a new one that starts from a snapshot.
         if scenario.random_below(20) == 0 {
-            running = SimulatedView::load(&scenario.history);
-            running.echo(&scenario.history);
+            view = SimulatedView::load(&scenario.history);
+            view.receive_heartbeat(&scenario.history);
         }
 
         for (number, token) in scenario.history.tokens.iter().enumerate() {
             // Every fourth token has no `iat` claim.
             let issued_at = token.claims.issued_at.filter(|_| number % 4 != 3);
             let claims = AccessClaims { issued_at, ..token.claims.clone() };
-            *coverage.entry(running.compare(&scenario, token, claims)).or_default() += 1;
+            *coverage.entry(view.compare(&scenario, token, claims)).or_default() += 1;
         }
     }
 }

@@ -64,15 +64,15 @@ struct Family {
 pub(super) struct Replica {
     pub(super) machine: Machine,
     pub(super) tables: MemTables,
-    applied: usize,
+    applied_count: usize,
 }
 
 impl Replica {
     /// Applies at most `entries_max` more committed entries.
     pub(super) fn apply(&mut self, committed: &[Entry], entries_max: usize) {
-        for entry in committed.iter().skip(self.applied).take(entries_max) {
-            self.applied += 1;
-            let index = LogIndex(self.applied as u64);
+        for entry in committed.iter().skip(self.applied_count).take(entries_max) {
+            self.applied_count += 1;
+            let index = LogIndex(self.applied_count as u64);
             self.machine
                 .apply(&mut self.tables, index, entry, &mut CollectedReplies::default())
                 .unwrap();
@@ -100,12 +100,12 @@ pub(super) struct History {
     pub(super) committed: Vec<Entry>,
     /// The events that every watcher must receive, in order. They are derived from the commands'
     /// replies, so they are independent of the revocation feed that is being tested.
-    pub(super) expected: Vec<(Position, Change)>,
+    pub(super) expected_events: Vec<(Position, Change)>,
     pub(super) tokens: Vec<Token>,
     pub(super) machine: Machine,
     pub(super) tables: MemTables,
     /// The time that has passed since `START_TIME`.
-    pub(super) clock: DurationMs,
+    pub(super) elapsed: DurationMs,
     sessions: Vec<Session>,
     families: Vec<Family>,
     /// Revoked access tokens, and until when they are denied.
@@ -131,7 +131,7 @@ impl History {
 
     /// Advances the clock by `delay`, then applies several requests in one entry.
     pub(super) fn step(&mut self, actions: &[Action], delay: DurationMs) {
-        self.clock = DurationMs(self.clock.0 + delay.0);
+        self.elapsed = DurationMs(self.elapsed.0 + delay.0);
         let operations: Vec<_> = actions.iter().map(|action| self.operation(*action)).collect();
         let replies = self.commit(operations.clone());
         for (operation, reply) in operations.into_iter().zip(replies) {
@@ -142,18 +142,18 @@ impl History {
     /// Applies `operations` as one log entry, and returns their replies.
     pub(super) fn commit(&mut self, operations: Vec<Operation>) -> Vec<Reply> {
         let commands = operations.into_iter().map(|operation| {
-            let maintenance = matches!(operation, Operation::Sweep(_));
+            let is_maintenance = matches!(operation, Operation::Sweep(_));
             self.id_counter += 1;
             let mut id = [0; 16];
             id[..8].copy_from_slice(&self.id_counter.to_le_bytes());
             let request = RequestName { id: RequestId(id), age: DurationMs(0) };
             let (tenant, request) =
-                if maintenance { (None, None) } else { (Some(tenant()), Some(request)) };
+                if is_maintenance { (None, None) } else { (Some(tenant()), Some(request)) };
             Arc::new(Command { tenant, request, operation })
         });
 
         let commands = commands.collect();
-        let stamp = START_TIME.plus(self.clock);
+        let stamp = START_TIME.plus(self.elapsed);
         let entry = Entry { stamp, lease_advance: DurationMs(0), commands };
 
         let index = LogIndex(self.committed.len() as u64 + 1);
@@ -323,7 +323,7 @@ impl History {
                 let evicted = created.evicted.iter();
                 let revocations =
                     evicted.map(|family| family_revoked(*family, RevocationCause::Evicted));
-                self.expected.extend(revocations.map(|change| (reply.position, change)));
+                self.expected_events.extend(revocations.map(|change| (reply.position, change)));
 
                 self.families.push(Family {
                     id: command.family,
@@ -367,16 +367,19 @@ impl History {
             }
             (Operation::RevokeAccessToken(command), Ok(Done::Revoked { .. })) => {
                 let denied_until = command.expires_at.unwrap_or(reply.at.plus(ACCESS_TTL));
-                let name = (command.jti, command.client);
+                let token_key = (command.jti, command.client);
                 // Revoking a token again produces a new event only if it extends the time for which
                 // the token is denied.
-                let known = self.denied.get(&name).filter(|known| denied_until <= **known);
-                if known.is_some() {
+                let existing_denial = self
+                    .denied
+                    .get(&token_key)
+                    .filter(|existing_denial| denied_until <= **existing_denial);
+                if existing_denial.is_some() {
                     return;
                 }
 
-                self.denied.insert(name.clone(), denied_until);
-                Change::AccessTokenRevoked { jti: name.0, client: name.1 }
+                self.denied.insert(token_key.clone(), denied_until);
+                Change::AccessTokenRevoked { jti: token_key.0, client: token_key.1 }
             }
             (Operation::Suspend(command), Ok(Done::Suspended { already: false })) => {
                 Change::Suspended { what: command.what }
@@ -387,7 +390,7 @@ impl History {
             _ => return,
         };
 
-        self.expected.push((reply.position, change));
+        self.expected_events.push((reply.position, change));
     }
 
     /// Issues an access token for a family, as the documentation describes.

@@ -26,9 +26,9 @@ pub fn invalidation_position(
         LocalImpact::Always => true,
         LocalImpact::Records(kind) => {
             // Only a change to an existing record can invalidate it. Version 1 is a new record.
-            let creates = matches!(operation, Operation::PutRecord(_))
+            let is_new_record = matches!(operation, Operation::PutRecord(_))
                 && matches!(reply.outcome, Ok(Done::RecordPut { version: 1 }));
-            is_local(kind) && !creates
+            is_local(kind) && !is_new_record
         }
         LocalImpact::ByReply => return position_from_reply(operation, reply, is_local),
     };
@@ -42,7 +42,7 @@ fn position_from_reply(
     is_local: IsLocal<'_>,
 ) -> Option<Position> {
     let outcome = reply.outcome.as_ref();
-    let consumes = |code: &Consume| {
+    let consume_invalidates = |code: &Consume| {
         let is_replay = matches!(
             outcome,
             Err(Refusal::Already { .. } | Refusal::Code(CodeRefusal::Already { .. }))
@@ -62,9 +62,9 @@ fn position_from_reply(
             let evicts =
                 matches!(outcome, Ok(Done::FamilyCreated(created)) if !created.evicted.is_empty());
             evicts && !Fault::UnlistedEnd.is_planted()
-                || create.code.as_deref().is_some_and(consumes)
+                || create.code.as_deref().is_some_and(consume_invalidates)
         }
-        Operation::Consume(code) => consumes(code),
+        Operation::Consume(code) => consume_invalidates(code),
         Operation::Transact(transact) => {
             return position_from_transaction(transact, reply, is_local);
         }
@@ -97,6 +97,6 @@ fn position_from_transaction(
 
     // If the `then` branch didn't run to its end, include its steps anyway. The transaction may
     // have failed because another caller has just invalidated the same token or record.
-    let intended = transact.then.iter().filter(|_| !is_complete);
-    intended.filter_map(|part| part_position((part, reply))).chain(executed_position).max()
+    let intended_parts = transact.then.iter().filter(|_| !is_complete);
+    intended_parts.filter_map(|part| part_position((part, reply))).chain(executed_position).max()
 }

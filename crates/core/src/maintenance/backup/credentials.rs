@@ -49,9 +49,14 @@ pub enum CredentialKind {
 
 /// Returns the credentials that a row contains.
 pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>> {
-    let mut found = Vec::new();
+    let mut credentials = Vec::new();
     let mut add = |name: &str, tenant: Option<&TenantId>, kind, ends_at| {
-        found.push(Credential { name: name.to_owned(), tenant: tenant.cloned(), kind, ends_at });
+        credentials.push(Credential {
+            name: name.to_owned(),
+            tenant: tenant.cloned(),
+            kind,
+            ends_at,
+        });
     };
     let has_kind = |kind| key.first() == Some(&kind);
 
@@ -79,7 +84,7 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
         add(id.as_str(), Some(&tenant), CredentialKind::Stream, None);
     }
 
-    Ok(found)
+    Ok(credentials)
 }
 
 /// Revokes every credential that [`from_row`] reports.

@@ -81,9 +81,9 @@ impl Survey {
 
     /// Returns the restorable kinds of records, each with its tenant and number of records.
     pub fn restorable_kinds(&self) -> impl Iterator<Item = (&TenantId, &RecordKind, u64)> {
-        let all =
+        let counts =
             self.permanent_counts.iter().map(|((tenant, kind), records)| (tenant, kind, *records));
-        all.filter(|(tenant, kind, _)| !self.is_one_time(tenant, kind))
+        counts.filter(|(tenant, kind, _)| !self.is_one_time(tenant, kind))
     }
 
     /// Returns the record in a row of the backup, if it belongs to this tenant and is restorable.

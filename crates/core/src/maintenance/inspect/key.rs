@@ -41,8 +41,8 @@ pub(crate) fn fields(key: &[u8]) -> Fields {
     let mut reader = Reader { rest: key.get(1..).unwrap_or_default(), fields: Vec::new() };
     reader.push("kind", Field::Text(kind_name(key).to_owned()));
 
-    let read = key.first().and_then(|kind| read_key(&mut reader, *kind));
-    if read.is_none() || !reader.rest.is_empty() {
+    let parse_result = key.first().and_then(|kind| read_key(&mut reader, *kind));
+    if parse_result.is_none() || !reader.rest.is_empty() {
         reader.push("damaged_key", Field::Text("this release can't parse the key".to_owned()));
     }
     reader.fields
@@ -115,7 +115,7 @@ impl Reader<'_> {
 
     /// Reads the empty tenant name of a cluster-wide row.
     pub(crate) fn no_tenant(&mut self) -> Option<()> {
-        self.bytes().filter(|none| *none == [0; 2]).map(|_| ())
+        self.bytes().filter(|name_len| *name_len == [0; 2]).map(|_| ())
     }
 
     pub(crate) fn tenant(&mut self) -> Option<()> {

@@ -48,10 +48,10 @@ pub(crate) fn is_complete(tables: &dyn ReadTables) -> RowsResult<bool> {
 
 /// Starts the backfill if the level has just risen from `old_level` to [`Level::OF_SUBJECT_INDEX`]
 /// or higher.
-pub(crate) fn begin(ctx: &mut Context<'_>, before: Level) -> RowsResult<()> {
-    if before < Level::OF_SUBJECT_INDEX
+pub(crate) fn begin(ctx: &mut Context<'_>, old_level: Level) -> RowsResult<()> {
+    if old_level < Level::OF_SUBJECT_INDEX
         && ctx.level >= Level::OF_SUBJECT_INDEX
-        && let Some(progress) = step(ctx, Backfill::default(), limits::SWEEP_ROWS_MAX)?
+        && let Some(progress) = run_step(ctx, Backfill::default(), limits::SWEEP_ROWS_MAX)?
     {
         expiry::put(ctx, keys::subject::backfill().to_vec(), None, &progress, ctx.now)?;
     }
@@ -73,7 +73,7 @@ pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
 /// Runs another step of the backfill. Called by the sweep.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let old = ctx.tables.get(key)?.expect("the caller has checked that the progress row exists");
-    let progress = step(ctx, decode_row(&old)?, rows_max)?;
+    let progress = run_step(ctx, decode_row(&old)?, rows_max)?;
     if let Some(progress) = &progress {
         ctx.put(key.to_vec(), Some(&old), encode(progress));
     }
@@ -82,32 +82,32 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
 
 /// Adds the missing index entries for the next batch of rows. Returns the new cursor, or `None` if
 /// the backfill has finished.
-fn step(
+fn run_step(
     ctx: &mut Context<'_>,
     Backfill { mut after }: Backfill,
     rows_max: u32,
 ) -> RowsResult<Option<Backfill>> {
-    let step = StepBudget::new(rows_max as usize);
+    let budget = StepBudget::new(rows_max as usize);
     for kind in INDEXED_KINDS {
         let mut rows = RowCursor::new(keys::all(kind), Some(&after));
-        while let Some((key, value)) = rows.next(&step.metered(ctx.tables))? {
+        while let Some((key, value)) = rows.next(&budget.metered(ctx.tables))? {
             let names = match kind {
                 kind::FAMILY => {
-                    let tables = step.metered(ctx.tables);
+                    let tables = budget.metered(ctx.tables);
                     family::index::retired_name(&tables, &key, &value)?.into_iter().collect()
                 }
                 _ => indexed_names(ctx.tables, &key, &value)?,
             };
 
             for entry in names.into_iter().map(|name| keys::subject::entry(name, &key)) {
-                if step.metered(ctx.tables).get(&entry)?.is_none() {
-                    step.count_bytes(entry.len());
+                if budget.metered(ctx.tables).get(&entry)?.is_none() {
+                    budget.count_bytes(entry.len());
                     ctx.put(entry, None, vec![FORMAT]);
                 }
             }
 
             after = key;
-            if !step.admits_row(ctx.tables) {
+            if !budget.try_admit_row(ctx.tables) {
                 return Ok(Some(Backfill { after }));
             }
         }

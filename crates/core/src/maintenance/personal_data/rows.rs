@@ -64,8 +64,8 @@ pub(crate) fn erase_roster(
 ) -> RowsResult<Remainder> {
     let families =
         keys::family_index(candidate.id, keys::index::SUBJECT, &[candidate.subject.as_str()]);
-    let is_last = index::scan(ctx.tables, &families, None, 1)?.is_empty();
-    Ok(if is_last { Remainder::Nothing } else { Remainder::Unchanged })
+    let has_no_families = index::scan(ctx.tables, &families, None, 1)?.is_empty();
+    Ok(if has_no_families { Remainder::Nothing } else { Remainder::Unchanged })
 }
 
 pub(crate) fn owns_family(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {

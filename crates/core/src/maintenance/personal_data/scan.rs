@@ -42,7 +42,7 @@ struct PendingRoot {
     entry: Bytes,
     row: SubjectRow,
     /// The key prefix of the index entries of the root's records.
-    records: Vec<u8>,
+    records_prefix: Vec<u8>,
 }
 
 impl<'a> SubjectScan<'a> {
@@ -68,12 +68,12 @@ impl<'a> SubjectScan<'a> {
         subject: &'a SubjectId,
         progress: Option<&SubjectCursor>,
     ) -> RowsResult<Self> {
-        let first = if backfill::is_complete(tables)? { FIRST_INDEXED_SOURCE } else { 0 };
+        let first_source = if backfill::is_complete(tables)? { FIRST_INDEXED_SOURCE } else { 0 };
         // Discard the cursor of an indexed scan if the index is not complete in these tables.
         let progress = progress.filter(|progress| {
-            progress.source < FIRST_INDEXED_SOURCE || first == FIRST_INDEXED_SOURCE
+            progress.source < FIRST_INDEXED_SOURCE || first_source == FIRST_INDEXED_SOURCE
         });
-        let progress = progress.cloned().unwrap_or(SubjectCursor::from_source(first));
+        let progress = progress.cloned().unwrap_or(SubjectCursor::from_source(first_source));
 
         let sources = if progress.source >= FIRST_INDEXED_SOURCE {
             sources::indexed(id, subject, false)
@@ -88,16 +88,16 @@ impl<'a> SubjectScan<'a> {
     pub(super) fn next(
         &mut self,
         tables: &dyn ReadTables,
-        step: &StepBudget,
+        budget: &StepBudget,
     ) -> RowsResult<Option<SubjectRow>> {
-        while self.source().is_some() && step.admits_row(tables) {
-            let tables = step.metered(tables);
-            let found = match self.root.take() {
+        while self.source().is_some() && budget.try_admit_row(tables) {
+            let tables = budget.metered(tables);
+            let subject_row = match self.root.take() {
                 Some(root) => self.visit_record(&tables, root)?,
                 None => self.visit_source(&tables)?,
             };
-            if found.is_some() {
-                return Ok(found);
+            if subject_row.is_some() {
+                return Ok(subject_row);
             }
         }
         Ok(None)
@@ -134,21 +134,21 @@ impl<'a> SubjectScan<'a> {
             return Ok(None);
         };
 
-        let found = match source {
+        let subject_row = match source {
             RowSource::Rows(_) => self.filter(tables, None, (key.to_vec(), value))?,
             RowSource::Index(prefix) => self.load_target(tables, prefix, &key)?,
         };
 
         // Hold back an indexed family or session until its records have been returned.
-        let root = found.as_ref().and_then(|(key, _)| root_name(key));
-        match (found, root.filter(|_| matches!(source, RowSource::Index(_)))) {
+        let root = subject_row.as_ref().and_then(|(key, _)| root_name(key));
+        match (subject_row, root.filter(|_| matches!(source, RowSource::Index(_)))) {
             (Some(row), Some(name)) => {
-                let records = keys::subject::entries(self.id, name, kind::RECORD);
-                self.visit_record(tables, PendingRoot { entry: key, row, records })
+                let records_prefix = keys::subject::entries(self.id, name, kind::RECORD);
+                self.visit_record(tables, PendingRoot { entry: key, row, records_prefix })
             }
-            (found, _) => {
+            (subject_row, _) => {
                 self.progress.after = Some(key.to_vec());
-                Ok(found)
+                Ok(subject_row)
             }
         }
     }
@@ -160,10 +160,11 @@ impl<'a> SubjectScan<'a> {
         tables: &dyn ReadTables,
         root: PendingRoot,
     ) -> RowsResult<Option<SubjectRow>> {
-        let (first, to) = keys::range(root.records.clone());
+        let (first, to) = keys::range(root.records_prefix.clone());
         // Ignore a record cursor of a different family or session, which may have been removed
         // since the last step.
-        let after = self.progress.after_record.take().filter(|key| key.starts_with(&root.records));
+        let after =
+            self.progress.after_record.take().filter(|key| key.starts_with(&root.records_prefix));
         let from = after.map_or(first, |after| keys::successor(&after));
 
         let Some((entry, _)) = tables.scan(&from, &to, 1)?.pop() else {
@@ -171,10 +172,10 @@ impl<'a> SubjectScan<'a> {
             return Ok(Some(root.row));
         };
 
-        let found = self.load_target(tables, &root.records, &entry)?;
+        let subject_row = self.load_target(tables, &root.records_prefix, &entry)?;
         self.progress.after_record = Some(entry.to_vec());
         self.root = Some(root);
-        Ok(found)
+        Ok(subject_row)
     }
 
     /// Returns the target row of an index entry under `prefix`, if the row belongs to the subject.
@@ -203,18 +204,18 @@ impl<'a> SubjectScan<'a> {
         &self,
         tables: &dyn ReadTables,
         entry: Option<&[u8]>,
-        found: SubjectRow,
+        subject_row: SubjectRow,
     ) -> RowsResult<Option<SubjectRow>> {
-        let (key, bytes) = found;
+        let (key, bytes) = subject_row;
         let row = Candidate { id: self.id, subject: self.subject, key: &key, bytes: &bytes };
-        let is_found = match entry {
+        let belongs_to_subject = match entry {
             // A record may be indexed under its subject, its session and its family. An export
             // returns it only for the first of these entries.
             Some(entry) if key[0] == kind::RECORD && !self.is_erasure => first_root(tables, row)?
                 .is_some_and(|name| keys::subject::entry(name, &key) == entry),
             _ => dispatch::is_about(tables, row)?,
         };
-        Ok(is_found.then_some((key, bytes)))
+        Ok(belongs_to_subject.then_some((key, bytes)))
     }
 }
 

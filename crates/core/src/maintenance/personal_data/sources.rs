@@ -100,8 +100,8 @@ pub(super) fn indexed(id: &TenantId, subject: &SubjectId, is_erasure: bool) -> V
         // Search the family index before the subject index. The sweep may move a family from the
         // former to the latter during the scan, so the opposite order could miss it.
         kind::FAMILY => {
-            let recent = keys::family_index(id, keys::index::SUBJECT, &[name]);
-            vec![RowSource::Index(recent), index_source(kind::FAMILY)]
+            let family_index = keys::family_index(id, keys::index::SUBJECT, &[name]);
+            vec![RowSource::Index(family_index), index_source(kind::FAMILY)]
         }
         kind::SESSION => {
             vec![RowSource::Index(keys::session_index(id, SessionIndex::BySubject, name))]

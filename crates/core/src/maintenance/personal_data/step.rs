@@ -28,7 +28,7 @@ impl StepBudget {
 
     /// Charges one row to the step, and returns whether the step may process it. Returns `false` if
     /// the step has reached its row or byte limit, or the command's budget is spent.
-    pub(super) fn admits_row(&self, tables: &dyn ReadTables) -> bool {
+    pub(super) fn try_admit_row(&self, tables: &dyn ReadTables) -> bool {
         let rows = self.rows.get();
         self.rows.set(rows + 1);
         let is_full = rows >= self.rows_max || self.bytes.get() >= limits::SUBJECT_STEP_BYTES;
@@ -81,13 +81,13 @@ impl RowCursor {
     pub(super) fn new(range: KeyRange, after: Option<&[u8]>) -> Self {
         let (begin, to) = range;
         // The larger a kind's rows can be, the fewer of them are read ahead.
-        let rows = match begin[0] {
+        let page_rows = match begin[0] {
             kind::FEED | kind::RECORD | kind::REDIS_KEY => 3,
             kind::FAMILY | kind::SESSION => 8,
             _ => 16,
         };
         let from = after.map(keys::successor).unwrap_or_default().max(begin);
-        Self { pages: Pages::new((from, to), rows), page: Vec::new().into_iter() }
+        Self { pages: Pages::new((from, to), page_rows), page: Vec::new().into_iter() }
     }
 
     pub(super) fn next(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<(Bytes, Bytes)>> {

@@ -29,28 +29,28 @@ pub(super) fn erase(
     let rows_max = (*rows_max).clamp(1, limits::SWEEP_ROWS_MAX) as usize;
     let rows = if from < *to { ctx.tables.scan(&from, to, rows_max)? } else { Vec::new() };
 
-    let mut found = Vec::new();
-    let mut found_bytes = 0;
-    let mut last = rows.last().filter(|_| rows.len() == rows_max).map(|(key, _)| key);
+    let mut subject_rows = Vec::new();
+    let mut subject_bytes = 0;
+    let mut resume_after = rows.last().filter(|_| rows.len() == rows_max).map(|(key, _)| key);
     for (key, bytes) in &rows {
         let row = Candidate { id, subject, key, bytes };
         if dispatch::is_about(ctx.tables, row)? {
-            found.push(row);
-            found_bytes += bytes.len();
+            subject_rows.push(row);
+            subject_bytes += bytes.len();
         }
-        if found_bytes >= STEP_BYTES_MAX {
-            last = Some(key);
+        if subject_bytes >= STEP_BYTES_MAX {
+            resume_after = Some(key);
             break;
         }
     }
 
     let mut erased = 0;
-    for row in found {
+    for row in subject_rows {
         erased += u32::from(erase_row(ctx, row, cutoff)?);
     }
 
     // Continue within this source if it has more rows, and otherwise with the next source.
-    let next = match last {
+    let next = match resume_after {
         Some(key) => Some(SubjectCursor { source, after: Some(key.to_vec()), after_record: None }),
         None => (usize::from(source) + 1 < sources.len())
             .then(|| SubjectCursor::from_source(source + 1)),

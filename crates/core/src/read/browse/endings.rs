@@ -67,19 +67,19 @@ impl NewestEndings {
         now: UnixMs,
         id: &TenantId,
     ) -> Result<(Vec<Ending>, Option<Position>), Error> {
-        let mut found = Vec::new();
+        let mut endings = Vec::new();
         for (position, key, value) in self.0.step(tables)? {
             if key[0] != kind::FEED {
-                found.extend(load_ending(tables, now, id, position, RevocationCause::Predicate)?);
+                endings.extend(load_ending(tables, now, id, position, RevocationCause::Predicate)?);
                 continue;
             }
 
             let FeedRow { at, changes, .. } = decode_row(&value)?;
             for change in changes.into_iter().take(CHANGES_MAX) {
-                found.extend(ending_from_change(tables, now, id, (position, at), change)?);
+                endings.extend(ending_from_change(tables, now, id, (position, at), change)?);
             }
         }
-        Ok((found, self.0.cursor()))
+        Ok((endings, self.0.cursor()))
     }
 }
 
@@ -109,8 +109,8 @@ fn ending_from_change(
         Some(Refusal::Revoked(by)) if by.position == position => Some(by.clone()),
         _ => None,
     };
-    let by = |cause| RevokedBy { cause, position, at, reason: None };
-    let any = Criteria::default();
+    let revocation_with_cause = |cause| RevokedBy { cause, position, at, reason: None };
+    let no_criteria = Criteria::default();
 
     Ok(match change {
         Change::FamilyRevoked { cause: RevocationCause::Predicate, .. } => None,
@@ -125,18 +125,18 @@ fn ending_from_change(
             ignore_not_found(read::session(tables, now, id, &session))?.and_then(|view| {
                 let subject = Some(view.subject);
                 let session = Some(session);
-                let matching = Criteria { subject, session, device: view.device, ..any };
+                let matching = Criteria { subject, session, device: view.device, ..no_criteria };
                 Some(Ending::new(revoked_at_position(&view.dead)?, matching))
             })
         }
         Change::Cutoff { .. } => load_ending(tables, now, id, position, RevocationCause::Cutoff)?,
         Change::Reauthentication { subject } => {
-            let matching = Criteria { subject: Some(subject), ..any };
-            Some(Ending::new(by(RevocationCause::Reauthentication), matching))
+            let matching = Criteria { subject: Some(subject), ..no_criteria };
+            Some(Ending::new(revocation_with_cause(RevocationCause::Reauthentication), matching))
         }
         Change::AccessTokenRevoked { client, .. } => {
-            let matching = Criteria { client: Some(client), ..any };
-            Some(Ending::new(by(RevocationCause::AccessToken), matching))
+            let matching = Criteria { client: Some(client), ..no_criteria };
+            Some(Ending::new(revocation_with_cause(RevocationCause::AccessToken), matching))
         }
         _ => None,
     })
@@ -156,7 +156,7 @@ pub fn suspensions(
     let (first, to) = keys::tenant_range(kind::SUSPENSION, id);
     let rows = tables.scan(&[&first, cursor].concat(), &to, rows_max + 1)?;
 
-    let mut found = Vec::new();
+    let mut endings = Vec::new();
     for (key, row) in rows.iter().take(rows_max) {
         let mut matching = Criteria::default();
         match keys::parse_suspension(key)
@@ -166,11 +166,11 @@ pub fn suspensions(
             Some(Suspendable::Client(client)) => matching.client = Some(client),
             _ => {}
         }
-        found.push(Ending::new(decode_row::<Suspended>(row)?.by(), matching));
+        endings.push(Ending::new(decode_row::<Suspended>(row)?.by(), matching));
     }
 
     // The cursor is the key of the extra row, without the tenant's prefix.
-    Ok((found, rows.get(rows_max).map(|(key, _)| key[first.len()..].to_vec())))
+    Ok((endings, rows.get(rows_max).map(|(key, _)| key[first.len()..].to_vec())))
 }
 
 /// Returns the suspension of a subject or of its tenant.

@@ -75,9 +75,9 @@ impl NameSearch {
 /// If the rows can't be read.
 pub fn clients(tables: &dyn ReadTables, id: &TenantId, limit: usize) -> RowsResult<Vec<ClientId>> {
     let mut search = NameSearch::new(keys::family_index(id, index::CLIENT, &[]), "");
-    let mut found = Vec::new();
-    while found.len() < limit && !search.is_done() {
-        found.extend(search.seek(tables)?.and_then(|name| ClientId::new(&name).ok()));
+    let mut client_ids = Vec::new();
+    while client_ids.len() < limit && !search.is_done() {
+        client_ids.extend(search.seek(tables)?.and_then(|name| ClientId::new(&name).ok()));
     }
-    Ok(found)
+    Ok(client_ids)
 }

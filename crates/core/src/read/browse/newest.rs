@@ -16,14 +16,19 @@ const STEP_ROWS_MAX: usize = 16;
 pub(super) struct ReverseScan {
     prefixes: Vec<Vec<u8>>,
     before: u64,
-    width: u64,
+    window_width: u64,
     /// The start of the last window that had too many rows for one step.
     overflow_start: Option<u64>,
 }
 
 impl ReverseScan {
     pub(super) fn new(prefixes: Vec<Vec<u8>>, before: Position) -> Self {
-        Self { prefixes, before: before.0, width: 16 << Position::PLACE_BITS, overflow_start: None }
+        Self {
+            prefixes,
+            before: before.0,
+            window_width: 16 << Position::PLACE_BITS,
+            overflow_start: None,
+        }
     }
 
     /// Returns the exclusive upper bound of the remaining positions, or `None` at the end.
@@ -36,15 +41,15 @@ impl ReverseScan {
         &mut self,
         tables: &dyn ReadTables,
     ) -> RowsResult<Vec<(Position, Bytes, Bytes)>> {
-        let from = self.before.saturating_sub(self.width);
+        let from = self.before.saturating_sub(self.window_width);
         // A window of one position can't be split further, so it has no row limit.
         let rows_max = if self.before - from > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
 
-        let mut found = Vec::new();
+        let mut window_rows = Vec::new();
         for prefix in &self.prefixes {
             let key = |position: u64| [prefix, &position.to_be_bytes()[..]].concat();
-            let rows = tables.scan(&key(from), &key(self.before), rows_max - found.len())?;
-            found.extend(rows.into_iter().filter_map(|(key, value)| {
+            let rows = tables.scan(&key(from), &key(self.before), rows_max - window_rows.len())?;
+            window_rows.extend(rows.into_iter().filter_map(|(key, value)| {
                 Some((
                     Position(u64::from_be_bytes(*key[prefix.len()..].first_chunk()?)),
                     key,
@@ -53,9 +58,9 @@ impl ReverseScan {
             }));
 
             // The window has too many rows. The next step tries again with half the width.
-            if found.len() == rows_max {
+            if window_rows.len() == rows_max {
                 self.overflow_start = Some(from);
-                self.width = (self.before - from) / 2;
+                self.window_width = (self.before - from) / 2;
                 return Ok(Vec::new());
             }
         }
@@ -63,15 +68,18 @@ impl ReverseScan {
         self.before = from;
         // Choose the next width: bisect a range that is known to be dense, and otherwise grow the
         // window according to how empty this one was.
-        self.overflow_start = self.overflow_start.filter(|start| found.is_empty() && *start < from);
-        self.width = match (self.overflow_start, found.len()) {
+        self.overflow_start =
+            self.overflow_start.filter(|start| window_rows.is_empty() && *start < from);
+        self.window_width = match (self.overflow_start, window_rows.len()) {
             (Some(start), _) => (from - start).div_ceil(2),
-            (None, 0) => self.width.saturating_mul(16),
-            (None, rows) => self.width.saturating_mul((STEP_ROWS_MAX / rows).min(4) as u64).max(1),
+            (None, 0) => self.window_width.saturating_mul(16),
+            (None, rows) => {
+                self.window_width.saturating_mul((STEP_ROWS_MAX / rows).min(4) as u64).max(1)
+            }
         };
 
-        found.sort_unstable_by(|a, b| (b.0, &b.1).cmp(&(a.0, &a.1)));
-        Ok(found)
+        window_rows.sort_unstable_by(|a, b| (b.0, &b.1).cmp(&(a.0, &a.1)));
+        Ok(window_rows)
     }
 }
 
@@ -94,12 +102,12 @@ mod tests {
 
         let prefixes = (0..3).map(|index| vec![0x44, index]).collect();
         let mut scan = ReverseScan::new(prefixes, Position(1 << 50));
-        let mut found = Vec::new();
+        let mut listed_positions = Vec::new();
         for _ in 0..250 {
-            found.extend(scan.step(&tables).unwrap().into_iter().map(|row| row.0.0));
+            listed_positions.extend(scan.step(&tables).unwrap().into_iter().map(|row| row.0.0));
         }
 
         positions.sort_unstable_by(|a, b| b.cmp(a));
-        assert_eq!((found, scan.cursor()), (positions, None));
+        assert_eq!((listed_positions, scan.cursor()), (positions, None));
     }
 }

@@ -64,15 +64,15 @@ pub fn web_sessions(
         keys::range(keys::subject::entries(id, NameDigest::from_subject(subject), kind));
     let entries = tables.scan(&from, &to, skipped + rows_max + 1)?;
 
-    let mut found = Vec::new();
+    let mut sessions = Vec::new();
     for (entry, _) in entries.iter().skip(skipped).take(rows_max) {
         let Some(key) = keys::subject::target(entry, subject) else { continue };
         let session =
             if kind == kind::RECORD { from_record(rows, &key) } else { from_redis_key(rows, &key) };
         let fingerprint = hex::encode(&Sha256::digest(&key)[..4]);
-        found.extend(session?.map(|session| WebSession { fingerprint, ..session }));
+        sessions.extend(session?.map(|session| WebSession { fingerprint, ..session }));
     }
-    Ok((found, entries.len() > skipped + rows_max))
+    Ok((sessions, entries.len() > skipped + rows_max))
 }
 
 fn from_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
@@ -81,8 +81,9 @@ fn from_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession
 
     let ended_by =
         roots::revoked_by(rows, &record::logins::stored_roots(rows, &kind, &loaded.row)?)?;
-    let has_state = ended_by.is_some() || loaded.visible(rows.now).is_some();
-    let is_listed = has_state && loaded.is_unexpired(rows.now) && loaded.row.consumed_at.is_none();
+    let is_blocked_or_visible = ended_by.is_some() || loaded.visible(rows.now).is_some();
+    let is_listed =
+        is_blocked_or_visible && loaded.is_unexpired(rows.now) && loaded.row.consumed_at.is_none();
 
     Ok(is_listed.then(|| WebSession {
         fingerprint: String::new(),

@@ -97,14 +97,15 @@ impl ActiveRows {
     /// Returns the counts at `now_s`, indexed by owner. `owners` is the number of owners.
     pub(super) fn count(&mut self, now_s: u32, owners: usize) -> &[OwnerCounts] {
         if !(self.tally.at_s..self.tally.until_s).contains(&now_s) {
-            self.begin_period(now_s);
+            self.rebuild_tally(now_s);
         }
 
         // Subtract the rows that have expired since the last count.
         let tally = &mut self.tally;
-        while let Some(ended) = tally.expiries.first_entry().filter(|entry| entry.key().0 <= now_s)
+        while let Some(expired) =
+            tally.expiries.first_entry().filter(|entry| entry.key().0 <= now_s)
         {
-            let ((_, owner), rows) = ended.remove_entry();
+            let ((_, owner), rows) = expired.remove_entry();
             tally.owners[owner as usize].active -= rows;
         }
 
@@ -118,10 +119,10 @@ impl ActiveRows {
         for (_, row) in self.shards.iter_mut().flatten() {
             row.owner = numbers[row.owner as usize];
         }
-        self.begin_period(self.tally.at_s);
+        self.rebuild_tally(self.tally.at_s);
     }
 
-    fn begin_period(&mut self, at_s: u32) {
+    fn rebuild_tally(&mut self, at_s: u32) {
         self.tally =
             Tally { at_s, until_s: at_s.saturating_add(RESCAN_INTERVAL_S), ..Tally::default() };
         self.shards.iter().flatten().for_each(|(_, row)| self.tally.add(*row, 1));
@@ -129,8 +130,8 @@ impl ActiveRows {
 }
 
 impl Tally {
-    fn add(&mut self, ActiveRow { ends_s, owner }: ActiveRow, rows: i64) {
-        let add = |count: &mut u64| *count = count.wrapping_add_signed(rows);
+    fn add(&mut self, ActiveRow { ends_s, owner }: ActiveRow, delta: i64) {
+        let add = |count: &mut u64| *count = count.wrapping_add_signed(delta);
         if self.owners.len() <= owner as usize {
             self.owners.resize(owner as usize + 1, OwnerCounts::default());
         }

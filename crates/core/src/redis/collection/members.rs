@@ -60,7 +60,7 @@ impl Members<'_> {
     }
 
     /// Returns `false` for an expired hash field. A field's `number` is its expiry, or 0 for none.
-    fn exists(&self, member: &Member) -> bool {
+    fn is_unexpired(&self, member: &Member) -> bool {
         self.collection.kind != KeyType::Hash || !(1..=self.now.0).contains(&member.number)
     }
 
@@ -72,7 +72,7 @@ impl Members<'_> {
     pub fn get(&self, name: &[u8]) -> Result<Option<&Member>, CommandAbort> {
         let (_, found) =
             self.collection.members.seek(&self.reader, (self.name_order(name), name))?;
-        Ok(found.filter(|member| self.exists(member)))
+        Ok(found.filter(|member| self.is_unexpired(member)))
     }
 
     pub fn has(&self, name: &[u8]) -> Result<bool, CommandAbort> {
@@ -90,7 +90,7 @@ impl Members<'_> {
     /// Returns all members sorted by name, or in list order for a list.
     pub fn all(&self) -> Result<Vec<&Member>, CommandAbort> {
         let mut all = self.range(0..self.collection.members.len())?;
-        all.retain(|member| self.exists(member));
+        all.retain(|member| self.is_unexpired(member));
         all.sort_by_key(|member| &member.name);
         Ok(all)
     }
@@ -134,29 +134,30 @@ impl Members<'_> {
     ) -> Result<(Vec<&Member>, u64), CommandAbort> {
         let tree = &self.collection.members;
         let reader = &self.reader;
-        let from = if reader.origin.is_some() { tree.seek(reader, (cursor, b""))?.0 } else { 0 };
+        let first_rank =
+            if reader.origin.is_some() { tree.seek(reader, (cursor, b""))?.0 } else { 0 };
 
-        let mut found = Vec::<&Member>::new();
+        let mut batch = Vec::<&Member>::new();
         let mut bytes = 0;
-        let mut next = 0;
-        tree.traverse(reader, from..usize::MAX, false, &mut |_, member| {
-            let is_full = found.len() >= SCAN_BATCH_MEMBERS || bytes >= SCAN_BATCH_BYTES;
+        let mut next_cursor = 0;
+        tree.traverse(reader, first_rank..usize::MAX, false, &mut |_, member| {
+            let is_full = batch.len() >= SCAN_BATCH_MEMBERS || bytes >= SCAN_BATCH_BYTES;
             // A cursor can't point between names with the same digest, so a full batch only ends
             // where the digest changes.
-            if is_full && found.last().is_some_and(|last| last.order < member.order) {
-                next = member.order;
+            if is_full && batch.last().is_some_and(|last| last.order < member.order) {
+                next_cursor = member.order;
                 return false;
             }
 
             bytes += member_bytes(self.collection.kind, member);
-            found.push(member);
+            batch.push(member);
             true
         })?;
 
         let is_match = |name| pattern.is_none_or(|pattern| matches(pattern, name, reader.budget));
-        found.retain(|member| self.exists(member) && is_match(&member.name));
-        reader.charge(Work::built(found.len()))?;
-        Ok((found, next))
+        batch.retain(|member| self.is_unexpired(member) && is_match(&member.name));
+        reader.charge(Work::built(batch.len()))?;
+        Ok((batch, next_cursor))
     }
 
     /// Picks up to `count` random members. A negative `count` picks exactly `-count`, with repeats.
@@ -178,7 +179,9 @@ impl Members<'_> {
             && let Some(index) = indexes.next()
         {
             chosen.extend(
-                self.range(index..index + 1)?.into_iter().filter(|member| self.exists(member)),
+                self.range(index..index + 1)?
+                    .into_iter()
+                    .filter(|member| self.is_unexpired(member)),
             );
         }
         Ok(chosen)
@@ -195,7 +198,7 @@ impl Members<'_> {
 
     /// Adds or replaces a member, and returns whether it is new.
     pub fn put(&mut self, member: Member) -> Result<bool, CommandAbort> {
-        self.put_with(member.ordered_entry(), member)
+        self.put_with_ordered_entry(member.ordered_entry(), member)
     }
 
     /// Adds or replaces a field whose expiry was set at the position `set`.
@@ -207,7 +210,7 @@ impl Members<'_> {
     ) -> Result<bool, CommandAbort> {
         let field = Member { number: end.at.0, ..Member::field(field) };
         let value = if end.set == set { Bytes::new() } else { ABSOLUTE_EXPIRY_MARKER };
-        self.put_with(
+        self.put_with_ordered_entry(
             field.ordered_entry().map(|ordered_entry| Member {
                 value,
                 number: set.0,
@@ -218,7 +221,7 @@ impl Members<'_> {
     }
 
     /// Adds or replaces a member and its entry in the `ordered` tree. Returns whether it is new.
-    fn put_with(
+    fn put_with_ordered_entry(
         &mut self,
         ordered_entry: Option<Member>,
         mut new: Member,
@@ -238,7 +241,7 @@ impl Members<'_> {
             self.collection.ordered.put(&self.reader, None, ordered_entry)?;
         }
 
-        Ok(old.is_none_or(|old| !self.exists(&old)))
+        Ok(old.is_none_or(|old| !self.is_unexpired(&old)))
     }
 
     /// Removes a member, and returns whether it existed. Also removes an expired field, which would
@@ -247,7 +250,7 @@ impl Members<'_> {
         let key = (self.name_order(name), name);
         let Some(old) = self.collection.members.take(&self.reader, key)? else { return Ok(false) };
         self.record_removal(&old, false)?;
-        Ok(self.exists(&old))
+        Ok(self.is_unexpired(&old))
     }
 
     /// Removes members, and returns how many of them existed.

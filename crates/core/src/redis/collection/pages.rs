@@ -62,20 +62,21 @@ pub(in crate::redis) fn drop_batch(
     next: &mut u64,
 ) -> RowsResult<u32> {
     let [from, to] = [*next, u64::MAX].map(|number| keys::redis::page(tenant, id, number));
-    let found = ctx.tables.scan(&from, &to, READ_BATCH_ROWS)?;
-    for (key, page) in &found {
+    let pages = ctx.tables.scan(&from, &to, READ_BATCH_ROWS)?;
+    for (key, page) in &pages {
         ctx.delete(key, page);
         // A page's row key ends with the page number.
         *next = key.last_chunk().copied().map_or(0, u64::from_be_bytes);
     }
-    Ok(found.len() as u32)
+    Ok(pages.len() as u32)
 }
 
 /// Removes about `rows_max` pages of a deleted collection. The sweep calls it with the key of a
 /// [`DroppedPages`] row until no pages are left.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let (tenant, id) = keys::redis::parse_dropped(key).expect("the key is for dropped pages");
-    let mut dropped: DroppedPages = read_row(ctx.tables, key)?.expect("the sweep just read this row");
+    let mut dropped: DroppedPages =
+        read_row(ctx.tables, key)?.expect("the sweep just read this row");
 
     let mut rows = 0;
     while let removed @ 1.. = drop_batch(ctx, &tenant, id, &mut dropped.next)? {

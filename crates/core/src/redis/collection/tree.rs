@@ -93,8 +93,10 @@ impl Member {
 
     /// Returns the shortest separator key between `before` and this member.
     fn separator_after(&self, before: &Self) -> (u64, Bytes) {
-        let common = self.name.iter().zip(&before.name).take_while(|(a, b)| a == b).count();
-        let len = if self.order == before.order { self.name.len().min(common + 1) } else { 0 };
+        let common_prefix_len =
+            self.name.iter().zip(&before.name).take_while(|(a, b)| a == b).count();
+        let len =
+            if self.order == before.order { self.name.len().min(common_prefix_len + 1) } else { 0 };
         (self.order, self.name.slice(..len))
     }
 }
@@ -133,7 +135,7 @@ impl MemberPage {
         }
     }
 
-    fn members(&self) -> u64 {
+    fn member_count(&self) -> u64 {
         match self {
             Self::Leaf(members) => members.len() as u64,
             Self::Branch(subtrees) => subtrees.iter().map(|subtree| subtree.link.members).sum(),
@@ -166,16 +168,20 @@ fn child_index(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
 }
 
 /// Returns the index and first rank of each subtree that overlaps `ranks`.
-fn overlapping(subtrees: &[Subtree], first: usize, ranks: &Range<usize>) -> Vec<(usize, usize)> {
-    let mut found = Vec::new();
-    let mut next = first;
+fn overlapping_subtrees(
+    subtrees: &[Subtree],
+    first: usize,
+    ranks: &Range<usize>,
+) -> Vec<(usize, usize)> {
+    let mut overlaps = Vec::new();
+    let mut next_rank = first;
     for (index, subtree) in subtrees.iter().enumerate() {
-        if next < ranks.end && ranks.start < next + subtree.len() {
-            found.push((index, next));
+        if next_rank < ranks.end && ranks.start < next_rank + subtree.len() {
+            overlaps.push((index, next_rank));
         }
-        next += subtree.len();
+        next_rank += subtree.len();
     }
-    found
+    overlaps
 }
 
 /// Converts `ranks` to indexes into a leaf that starts at rank `first`.
@@ -185,7 +191,7 @@ fn leaf_indexes(leaf: &[Member], first: usize, ranks: &Range<usize>) -> Range<us
 
 impl Subtree {
     fn new(page: MemberPage) -> Self {
-        let link = PageLink { number: 0, members: page.members() };
+        let link = PageLink { number: 0, members: page.member_count() };
         Self { link, page: page.into(), is_changed: true, ..Self::default() }
     }
 
@@ -249,8 +255,8 @@ impl Subtree {
                 // Find the child by key or by rank. The loop makes the rank relative to that child.
                 let mut index =
                     if rank.is_some() { 0 } else { child_index(subtrees, new.sort_key()) };
-                while let Some(later) = rank.filter(|rank| *rank > subtrees[index].len()) {
-                    (rank, index) = (Some(later - subtrees[index].len()), index + 1);
+                while let Some(remaining) = rank.filter(|rank| *rank > subtrees[index].len()) {
+                    (rank, index) = (Some(remaining - subtrees[index].len()), index + 1);
                 }
 
                 let old = subtrees[index].put(reader, rank, new)?;
@@ -279,19 +285,19 @@ impl Subtree {
         match page {
             MemberPage::Leaf(leaf) => removed.extend(leaf.drain(leaf_indexes(leaf, first, ranks))),
             MemberPage::Branch(subtrees) => {
-                for (index, first) in overlapping(subtrees, first, ranks) {
+                for (index, first) in overlapping_subtrees(subtrees, first, ranks) {
                     subtrees[index].remove(reader, (first, ranks), (removed, freed))?;
                 }
 
                 // Drop the empty children. The new first child must not have a separator key.
                 subtrees.retain(|subtree| subtree.len() > 0);
-                if let Some(first) = subtrees.first_mut() {
-                    first.edge = Default::default();
+                if let Some(first_child) = subtrees.first_mut() {
+                    first_child.edge = Default::default();
                 }
             }
         }
 
-        self.link.members = page.members();
+        self.link.members = page.member_count();
         if self.link.members == 0 {
             freed.push(std::mem::take(self).link.number);
             reader.charge(Work::rows(2))?;
@@ -315,7 +321,7 @@ impl Subtree {
                 Ok(if reverse { indexes.rev().all(visit_index) } else { indexes.all(visit_index) })
             }
             MemberPage::Branch(subtrees) => {
-                let mut children = overlapping(subtrees, first, ranks);
+                let mut children = overlapping_subtrees(subtrees, first, ranks);
                 if reverse {
                     children.reverse();
                 }
@@ -332,8 +338,8 @@ impl Subtree {
     /// Appends the changed pages to `changes`. Children come first, because their parent stores the
     /// page numbers that are allocated here.
     fn write(&mut self, last_number: &mut u64, changes: &mut PageChanges) {
-        let is_written = self.is_changed && self.link.members > 0;
-        let Some(page) = self.page.get_mut().filter(|_| is_written) else { return };
+        let needs_write = self.is_changed && self.link.members > 0;
+        let Some(page) = self.page.get_mut().filter(|_| needs_write) else { return };
 
         if let MemberPage::Branch(subtrees) = page {
             subtrees.iter_mut().for_each(|subtree| subtree.write(last_number, changes));

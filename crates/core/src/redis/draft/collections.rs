@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{CommandAbort, CommandResult, Draft, check_value};
+use super::{CommandAbort, CommandResult, Draft, check_value_size};
 use crate::budget::Work;
 use crate::command::RedisError;
 use crate::context::level::Level;
@@ -24,7 +24,8 @@ impl Draft<'_> {
             return Err(RedisError::WrongType.into());
         }
 
-        let collection = match self.touched.get_mut(name).and_then(|cached| cached.key.as_mut()) {
+        let collection = match self.cached_keys.get_mut(name).and_then(|cached| cached.key.as_mut())
+        {
             Some(key) => key.unpack(),
             None => self.empty.insert(Collection::new(kind, [])),
         };
@@ -70,10 +71,10 @@ impl Draft<'_> {
         }
 
         if self.level >= Level::OF_PAGED_COLLECTIONS {
-            return Ok(check_value(largest).map(|()| None)?);
+            return Ok(check_value_size(largest).map(|()| None)?);
         }
 
-        let may_exceed = check_value(self.members(name, kind)?.bytes() + growth).is_err();
+        let may_exceed = check_value_size(self.members(name, kind)?.bytes() + growth).is_err();
         if may_exceed { self.copy(name) } else { Ok(None) }
     }
 
@@ -86,7 +87,7 @@ impl Draft<'_> {
         is_empty: bool,
         rollback: Option<Key>,
     ) -> Result<(), CommandAbort> {
-        let touched = self.touched.get_mut(name).expect("the edit loaded the key");
+        let touched = self.cached_keys.get_mut(name).expect("the edit loaded the key");
         let key = touched.key.get_or_insert_with(|| Key {
             collection: self.empty.take().map(Box::new),
             ..Key::new(KeyValue::empty(kind), None)
@@ -94,7 +95,7 @@ impl Draft<'_> {
         touched.bytes = key.written_bytes();
 
         if self.level < Level::OF_PAGED_COLLECTIONS {
-            check_value(key.bytes()).inspect_err(|_| touched.key = rollback)?;
+            check_value_size(key.bytes()).inspect_err(|_| touched.key = rollback)?;
         }
 
         if is_empty {

@@ -29,7 +29,7 @@ use crate::reply::RedisAnswer;
 impl Draft<'_> {
     /// Returns whether a command other than a logout has changed a suspended session.
     pub(in crate::redis) fn changes_suspended_session(&self) -> bool {
-        self.touched.values().any(|touched| touched.is_protected && touched.is_changed)
+        self.cached_keys.values().any(|touched| touched.is_protected && touched.is_changed)
     }
 
     /// Fails if the key `name` is a suspended session. The draft must already have loaded the key.
@@ -45,7 +45,7 @@ impl Draft<'_> {
     }
 
     /// Decides whether a successful command logs out, changes or ignores a suspended session.
-    pub(super) fn settle_suspended(
+    pub(super) fn apply_to_suspended(
         &mut self,
         command: &RedisCommand,
         reply: &RedisAnswer,
@@ -77,36 +77,38 @@ impl Draft<'_> {
                 _ => self.mark_changed(&set.name),
             },
             Any(AnyCommand::SetEnd { name, end, when }) => {
-                self.settle_expiry(name, EndChange::Set(*end), *when)
+                self.handle_expiry_change(name, EndChange::Set(*end), *when)
             }
             Text(TextCommand::GetSetEnd { name, end }) => {
-                self.settle_expiry(name, *end, EndWhen::Always)
+                self.handle_expiry_change(name, *end, EndWhen::Always)
             }
-            Hash(HashCommand::Delete { name, fields }) => self.settle_fields(name, fields.iter()),
+            Hash(HashCommand::Delete { name, fields }) => {
+                self.handle_field_changes(name, fields.iter())
+            }
             Hash(HashCommand::Set { name, pairs, .. })
             | Field(FieldCommand::Set { name, pairs, when: SetWhen::Always, .. }) => {
-                self.settle_fields(name, pairs.iter().map(|(field, _)| field))
+                self.handle_field_changes(name, pairs.iter().map(|(field, _)| field))
             }
             Field(FieldCommand::Set { name, .. }) => self.mark_changed(name),
             Field(FieldCommand::SetEnd { name, fields, end, when }) => {
-                self.settle_field_expiry(name, fields, EndChange::Set(*end), *when)
+                self.handle_field_expiry_change(name, fields, EndChange::Set(*end), *when)
             }
             Field(FieldCommand::Get { name, fields, end }) => {
-                self.settle_field_expiry(name, fields, *end, EndWhen::Always)
+                self.handle_field_expiry_change(name, fields, *end, EndWhen::Always)
             }
             _ => Ok(()),
         }
     }
 
     fn is_protected(&self, name: &Bytes) -> bool {
-        self.has_suspended && self.touched.get(name).is_some_and(|touched| touched.is_protected)
+        self.has_suspended && self.cached_keys.get(name).is_some_and(|touched| touched.is_protected)
     }
 
     /// Marks the key as changed if it is a suspended session. Unless the session is also logged
     /// out, the state machine will then refuse the draft.
     fn mark_changed(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
-            let write_cost = self.touch(name)?.mark_changed(name);
+            let write_cost = self.load_key(name)?.mark_changed(name);
             self.charge(write_cost)?;
         }
         Ok(())
@@ -117,20 +119,20 @@ impl Draft<'_> {
     fn log_out(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
             self.mark_changed(name)?;
-            self.touch(name)?.is_protected = false;
+            self.load_key(name)?.is_protected = false;
         }
         Ok(())
     }
 
     /// Handles a new expiry for a suspended session. An expiry in the past is a logout, any other
     /// shortening is refused, and an extension is ignored.
-    fn settle_expiry(
+    fn handle_expiry_change(
         &mut self,
         name: &Bytes,
-        to: EndChange,
+        change: EndChange,
         when: EndWhen,
     ) -> Result<(), CommandAbort> {
-        let Some(end) = self.resolve_expiry(to, None) else { return Ok(()) };
+        let Some(end) = self.resolve_expiry(change, None) else { return Ok(()) };
         let Some(session) = self.suspended_key(name)? else { return Ok(()) };
         if !shortens_expiry(when, session.end.map(|old| old.at), end.at) {
             return Ok(());
@@ -141,14 +143,14 @@ impl Draft<'_> {
 
     /// Handles a new expiry for fields of a suspended session. An expiry in the past counts as
     /// deleting the fields, any other shortening is refused, and an extension is ignored.
-    fn settle_field_expiry(
+    fn handle_field_expiry_change(
         &mut self,
         name: &Bytes,
         fields: &[Bytes],
-        to: EndChange,
+        change: EndChange,
         when: EndWhen,
     ) -> Result<(), CommandAbort> {
-        let Some(end) = self.resolve_expiry(to, None) else { return Ok(()) };
+        let Some(end) = self.resolve_expiry(change, None) else { return Ok(()) };
         let Some(mut stored) = self.suspended_fields(name, fields.iter())? else {
             return self.mark_changed(name);
         };
@@ -157,14 +159,14 @@ impl Draft<'_> {
             shortens_expiry(when, (field.number > 0).then_some(UnixMs(field.number)), end.at)
         });
         if end.at <= self.now {
-            return self.settle_fields(name, stored.iter().map(|field| &field.name));
+            return self.handle_field_changes(name, stored.iter().map(|field| &field.name));
         }
         if stored.is_empty() { Ok(()) } else { self.mark_changed(name) }
     }
 
     /// Logs a suspended session out if one of `fields`, which a command has deleted or replaced,
     /// contained the session's user id.
-    fn settle_fields<'f>(
+    fn handle_field_changes<'f>(
         &mut self,
         name: &Bytes,
         fields: impl Iterator<Item = &'f Bytes>,
@@ -180,7 +182,7 @@ impl Draft<'_> {
     /// Returns whether the user id in `value` is that of the stored key's owner. Returns `None` if
     /// the key has no owner, or if the owner rules can't parse `value`.
     fn names_owner(&self, name: &Bytes, value: &KeyValue) -> Option<bool> {
-        let (owner, _) = self.touched.get(name)?.owner.as_ref()?;
+        let (owner, _) = self.cached_keys.get(name)?.owner.as_ref()?;
         match KeyRules::new(self.owner_rules, name).find(value, &self.budget) {
             OwnerFinding::Read(PathContent::Subject(subject)) => Some(subject == owner.subject),
             OwnerFinding::Read(PathContent::Nothing) => Some(false),

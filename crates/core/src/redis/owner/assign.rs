@@ -48,10 +48,10 @@ pub(in crate::redis) struct OwnerAssignment<'a> {
     /// The steps of the command that were executed.
     pub(in crate::redis) steps: &'a [RedisCommand],
     /// The owners that the changed keys had before this log entry, by key name.
-    pub(in crate::redis) former: BTreeMap<Bytes, KeyOwner>,
+    pub(in crate::redis) former_owners: BTreeMap<Bytes, KeyOwner>,
     /// The names of the sessions that were stored in pages. Only a paged hash can have expiring
     /// fields, so only these sessions can have lost their user id through a field's expiry.
-    pub(in crate::redis) paged: BTreeSet<Bytes>,
+    pub(in crate::redis) paged_sessions: BTreeSet<Bytes>,
     /// The keys that `JETON.ADOPT` has declared to be existing sessions. Each name maps to the
     /// earliest time at which its session may have begun.
     pub(in crate::redis) adopted: BTreeMap<Bytes, UnixMs>,
@@ -67,14 +67,16 @@ impl OwnerAssignment<'_> {
         changes: Vec<(Bytes, Option<Key>)>,
     ) -> Result<OwnedChanges, CommandAbort> {
         let RunKeys { owners, owner_rules, .. } = self.command;
-        let named: BTreeMap<_, _> = owners.iter().map(|(name, subject)| (name, subject)).collect();
+        let explicit_owners: BTreeMap<_, _> =
+            owners.iter().map(|(name, subject)| (name, subject)).collect();
         let mut owned = OwnedChanges::default();
         let mut dropped = BTreeSet::new();
 
         for (name, mut key) in changes {
-            let named = named.get(&name).copied();
-            if let Some(key) = key.as_mut().filter(|_| named.is_some() || !owner_rules.is_empty())
-                && !self.assign(&name, key, named, &mut owned.unreadable)?
+            let explicit_owner = explicit_owners.get(&name).copied();
+            if let Some(key) =
+                key.as_mut().filter(|_| explicit_owner.is_some() || !owner_rules.is_empty())
+                && !self.assign(&name, key, explicit_owner, &mut owned.unreadable)?
             {
                 dropped.insert(name);
                 owned.late += 1;
@@ -91,10 +93,13 @@ impl OwnerAssignment<'_> {
 
         // Two kinds of writes can't be dropped silently, and are refused instead. After a
         // create-only command, the caller would believe that it holds a lock.
-        let created = self.steps.iter().flat_map(RedisCommand::created_if_absent);
+        let created_names = self.steps.iter().flat_map(RedisCommand::created_if_absent);
         // If a dropped write left the source of a rename in place, two keys would share its pages.
-        let moved = owned.keys.iter().filter_map(|(_, key)| Some(&key.as_ref()?.origin()?.name));
-        if owned.late > 0 && created.chain(moved).any(|name| dropped.contains(name)) {
+        let page_source_names =
+            owned.keys.iter().filter_map(|(_, key)| Some(&key.as_ref()?.origin()?.name));
+        if owned.late > 0
+            && created_names.chain(page_source_names).any(|name| dropped.contains(name))
+        {
             return Err(RedisError::OwnerRevoked.into());
         }
 
@@ -106,32 +111,33 @@ impl OwnerAssignment<'_> {
         &self,
         name: &[u8],
         key: &mut Key,
-        named: Option<&SubjectId>,
+        explicit_owner: Option<&SubjectId>,
         unreadable: &mut u32,
     ) -> Result<bool, CommandAbort> {
         let rules = KeyRules::new(&self.command.owner_rules, name);
-        let finding = match named {
+        let finding = match explicit_owner {
             Some(subject) => OwnerFinding::Read(PathContent::Subject(subject.clone())),
             None => rules.find_in_key(key, self.rows, self.budget)?,
         };
         self.charge(Work::visited(name.len() + self.command.owner_rules.len()))?;
 
         // A command that edits, renames or copies a value carries the previous owner along with it.
-        let carried = key.owner.take();
+        let carried_owner = key.owner.take();
         let is_hash = matches!(key.value, KeyValue::Hash(_));
         let may_be_owned = match finding {
             OwnerFinding::Read(PathContent::Subject(_)) => true,
             OwnerFinding::Read(PathContent::Nothing) => false,
             OwnerFinding::Read(_) | OwnerFinding::Collection => {
-                self.former.contains_key(name) || carried.is_some()
+                self.former_owners.contains_key(name) || carried_owner.is_some()
             }
             _ => false,
         };
 
         // A session's hash must stay small enough to be searched. A hash that was already too large
         // before owner rules were configured may keep its size, but must not grow.
-        let before = key.origin().filter(|origin| origin.name == name);
-        let bytes_max = before.map_or(0, |origin| origin.bytes).max(limits::KEY_VALUE_BYTES_MAX);
+        let stored_pages = key.origin().filter(|origin| origin.name == name);
+        let bytes_max =
+            stored_pages.map_or(0, |origin| origin.bytes).max(limits::KEY_VALUE_BYTES_MAX);
         if is_hash && may_be_owned && key.bytes() > bytes_max {
             return Err(RedisError::ValueTooLarge { bytes: key.bytes() as u64 }.into());
         }
@@ -142,7 +148,7 @@ impl OwnerAssignment<'_> {
             // session afterwards. Drop that write: otherwise the browser would keep a session id
             // under which the user can't log in again.
             OwnerFinding::Read(_) if rules.has_unique_name(None) => {
-                return Ok(!self.has_just_ended(name)?);
+                return Ok(!self.was_just_revoked(name)?);
             }
             _ => return Ok(true),
         };
@@ -154,7 +160,8 @@ impl OwnerAssignment<'_> {
         }
 
         // Fast path: most writes save an active session again, and need no further reads.
-        if let (PathContent::Subject(subject), Some(former)) = (&content, self.former.get(name))
+        if let (PathContent::Subject(subject), Some(former)) =
+            (&content, self.former_owners.get(name))
             && former.subject == *subject
         {
             let has_unique_name = rules.has_unique_name(Some(subject));
@@ -166,9 +173,9 @@ impl OwnerAssignment<'_> {
         self.charge(Work::rows(4))?;
         let head = self.rows.head(name)?;
         let state = head.as_ref().map(|head| self.rows.head_state(head)).transpose()?;
-        let stored = head.as_ref().and_then(|head| head.owner.clone());
-        let stored =
-            stored.filter(|_| matches!(state, Some(KeyState::Exists | KeyState::Suspended)));
+        let stored_owner = head.as_ref().and_then(|head| head.owner.clone());
+        let stored_owner =
+            stored_owner.filter(|_| matches!(state, Some(KeyState::Exists | KeyState::Suspended)));
 
         let subject = match content {
             PathContent::Subject(subject) => Some(subject),
@@ -176,7 +183,7 @@ impl OwnerAssignment<'_> {
             unparsed => {
                 // The value can't be parsed, so the key keeps its previous owner.
                 let previous_subject =
-                    carried.or_else(|| stored.clone()).map(|owner| owner.subject);
+                    carried_owner.or_else(|| stored_owner.clone()).map(|owner| owner.subject);
                 // Rules without a prefix also match counters and the like. So a value of unknown
                 // format only counts as unreadable if the key is known to be a session.
                 let is_session = previous_subject.is_some() || rules.has_prefix();
@@ -186,12 +193,15 @@ impl OwnerAssignment<'_> {
         };
 
         let has_unique_name = rules.has_unique_name(subject.as_ref());
-        let stored = stored.filter(|owner| Some(&owner.subject) == subject.as_ref());
+        let stored_owner = stored_owner.filter(|owner| Some(&owner.subject) == subject.as_ref());
 
         // Check a new key against the tombstone even if it has no user: a request that outlived its
         // session may have written only some of the session's fields.
-        let is_new =
-            if subject.is_some() { stored.is_none() } else { state != Some(KeyState::Exists) };
+        let is_new = if subject.is_some() {
+            stored_owner.is_none()
+        } else {
+            state != Some(KeyState::Exists)
+        };
         let DatabaseRows { rows, db, .. } = self.rows;
         let is_adopted = self.adopted.contains_key(name);
         if is_new {
@@ -211,7 +221,7 @@ impl OwnerAssignment<'_> {
 
         // An unchanged owner keeps its position, which cutoffs are compared with.
         let Some(subject) = subject else { return Ok(true) };
-        let since = stored.map_or(self.position, |owner| owner.since);
+        let since = stored_owner.map_or(self.position, |owner| owner.since);
         let owner = key.owner.insert(KeyOwner { subject, since, has_unique_name, closes_name });
         if !is_adopted && roots::suspended_by(rows, &owner.roots())?.is_some() {
             return Err(RedisError::OwnerSuspended.into());
@@ -242,8 +252,8 @@ impl OwnerAssignment<'_> {
 
     /// Returns whether the stored hash still exists, but the field that named its user has expired.
     fn has_lost_user(&self, name: &[u8], rules: &KeyRules<'_>) -> Result<bool, CommandAbort> {
-        if !self.paged.contains(name)
-            || !self.former.contains_key(name)
+        if !self.paged_sessions.contains(name)
+            || !self.former_owners.contains_key(name)
             || self.adopted.contains_key(name)
         {
             return Ok(false);
@@ -260,7 +270,7 @@ impl OwnerAssignment<'_> {
 
     /// Returns whether the session under `name` was revoked a short time ago, and no new key has
     /// been stored under that name since.
-    fn has_just_ended(&self, name: &[u8]) -> Result<bool, CommandAbort> {
+    fn was_just_revoked(&self, name: &[u8]) -> Result<bool, CommandAbort> {
         self.charge(Work::rows(4))?;
         let head = self.rows.head(name)?;
         let state = head.as_ref().map(|head| self.rows.head_state(head)).transpose()?;

@@ -93,7 +93,7 @@ impl EndedKey {
             .blocking_sessions(rows, has_unique_name)?
             .filter(|session| session.logged_out.is_none());
         let mut owners = revoked.map(|session| session.owner);
-        Ok(owners.any(|owner| subject.is_none_or(|subject| owner == digest(name, subject))))
+        Ok(owners.any(|owner| subject.is_none_or(|subject| owner == owner_digest(name, subject))))
     }
 
     /// Returns whether a logout, revocation or expiry blocks a key name under `names=unique`. The
@@ -106,7 +106,7 @@ impl EndedKey {
         head: Option<&KeyHead>,
     ) -> RowsResult<bool> {
         if let Some(head) = head.filter(|head| !database.is_flushed(head)) {
-            self.sessions.extend(EndedSession::expired(name, head, database.rows.now));
+            self.sessions.extend(EndedSession::from_expired_row(name, head, database.rows.now));
         }
         let mut sessions = self.blocking_sessions(database.rows, true)?;
         Ok(sessions.any(|session| session.has_unique_name))
@@ -147,11 +147,11 @@ impl EndedKey {
         subject: &SubjectId,
         closes_name: bool,
     ) -> RowsResult<bool> {
-        let own_sessions = self
+        let subject_sessions = self
             .blocking_sessions(rows, false)?
             .filter(|session| closes_name || !session.was_switched)
-            .filter(|session| session.owner == digest(name, subject));
-        let Some(since) = own_sessions.filter_map(|session| session.logged_out).min() else {
+            .filter(|session| session.owner == owner_digest(name, subject));
+        let Some(since) = subject_sessions.filter_map(|session| session.logged_out).min() else {
             return Ok(false);
         };
 
@@ -193,10 +193,10 @@ impl EndedSession {
         head: &KeyHead,
     ) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
-        let Some(by) = revoked_by(rows, owner)? else { return Ok(None) };
-        Ok(had_not_expired(rows, head, by.at)?.then(|| Self {
-            owner: digest(name, &owner.subject),
-            at: by.at,
+        let Some(revocation) = revoked_by(rows, owner)? else { return Ok(None) };
+        Ok(had_not_expired(rows, head, revocation.at)?.then(|| Self {
+            owner: owner_digest(name, &owner.subject),
+            at: revocation.at,
             has_unique_name: owner.has_unique_name,
             logged_out: None,
             was_switched: false,
@@ -205,10 +205,10 @@ impl EndedSession {
 
     /// Builds the tombstone entry for a stored session that the app is logging out. Returns `None`
     /// if the key has no owner or has already expired.
-    fn logged_out(rows: TenantRows<'_>, name: &[u8], head: &KeyHead) -> RowsResult<Option<Self>> {
+    fn from_logout(rows: TenantRows<'_>, name: &[u8], head: &KeyHead) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
         Ok(had_not_expired(rows, head, rows.now)?.then(|| Self {
-            owner: digest(name, &owner.subject),
+            owner: owner_digest(name, &owner.subject),
             at: rows.now,
             // After a logout, many apps log the user in again under the same name.
             has_unique_name: false,
@@ -219,11 +219,11 @@ impl EndedSession {
 
     /// Builds the tombstone entry for a stored session that has expired, or returns `None` if it
     /// hasn't. Only call it for keys whose owner rule has `names=unique`.
-    fn expired(name: &[u8], head: &KeyHead, now: UnixMs) -> Option<Self> {
+    fn from_expired_row(name: &[u8], head: &KeyHead, now: UnixMs) -> Option<Self> {
         let owner = head.owner.as_ref()?;
         Some(Self {
             at: head.ends_at().filter(|end| *end <= now)?,
-            owner: digest(name, &owner.subject),
+            owner: owner_digest(name, &owner.subject),
             has_unique_name: true,
             logged_out: Some(owner.since),
             was_switched: false,
@@ -252,11 +252,12 @@ fn had_not_expired(rows: TenantRows<'_>, head: &KeyHead, at: UnixMs) -> RowsResu
 }
 
 fn revoked_by(rows: TenantRows<'_>, owner: &KeyOwner) -> RowsResult<Option<RevokedBy>> {
-    let by = roots::revoked_by(rows, &Roots { is_revoked_by_restore: true, ..owner.roots() })?;
-    Ok(by.filter(RevokedBy::is_permanent))
+    let revocation =
+        roots::revoked_by(rows, &Roots { is_revoked_by_restore: true, ..owner.roots() })?;
+    Ok(revocation.filter(RevokedBy::is_permanent))
 }
 
-fn digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
+fn owner_digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
     // A zero byte separates the two parts unambiguously, because no subject contains one.
     let digest = Sha256::new().chain_update(subject.as_str()).chain_update([0]).chain_update(name);
     *digest.finalize().first_chunk().expect("a SHA-256 digest is longer than 16 bytes")
@@ -265,7 +266,7 @@ fn digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
 /// Records in a tombstone that the session under the row key `key` has ended, if late saves must
 /// still be blocked. Call it before the row is removed or its owner changes. `switches_user` means
 /// that the key remains and gets another user.
-pub(in crate::redis) fn mark_if_ended(
+pub(in crate::redis) fn write_tombstone_if_ended(
     ctx: &mut Context<'_>,
     key: &[u8],
     head: &KeyHead,
@@ -286,13 +287,13 @@ pub(in crate::redis) fn mark_if_ended(
     // Determine how the session ended. A revocation takes precedence over the other causes.
     let session = match EndedSession::from_revoked_row(ctx.tenant_rows(&tenant), name, head)? {
         None if closes_name && switches_user => {
-            EndedSession::logged_out(ctx.tenant_rows(&tenant), name, head)?
+            EndedSession::from_logout(ctx.tenant_rows(&tenant), name, head)?
                 .map(|session| EndedSession { was_switched: true, ..session })
         }
-        None if closes_name => EndedSession::logged_out(ctx.tenant_rows(&tenant), name, head)?
+        None if closes_name => EndedSession::from_logout(ctx.tenant_rows(&tenant), name, head)?
             .map(|session| EndedSession { has_unique_name: true, ..session })
-            .or_else(|| EndedSession::expired(name, head, ctx.now)),
-        None => EndedSession::logged_out(ctx.tenant_rows(&tenant), name, head)?,
+            .or_else(|| EndedSession::from_expired_row(name, head, ctx.now)),
+        None => EndedSession::from_logout(ctx.tenant_rows(&tenant), name, head)?,
         revoked => revoked,
     };
 
@@ -303,10 +304,10 @@ pub(in crate::redis) fn mark_if_ended(
         return Ok(());
     };
 
-    let key = keys::redis::ended(&id, db, name);
-    let old = ctx.tables.get(&key)?;
+    let tombstone_key = keys::redis::ended(&id, db, name);
+    let old = ctx.tables.get(&tombstone_key)?;
     let mut tombstone: EndedKey = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
     tombstone.sessions.retain(|older| confirmed_now < older.blocked_until(true));
     tombstone.add(session);
-    expiry::put(ctx, key, old.as_ref(), &tombstone, tombstone.ends_at())
+    expiry::put(ctx, tombstone_key, old.as_ref(), &tombstone, tombstone.ends_at())
 }

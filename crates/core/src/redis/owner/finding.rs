@@ -66,8 +66,8 @@ pub struct KeyRules<'a> {
 impl<'a> KeyRules<'a> {
     /// Selects the tenant's rules that match the key `name`.
     #[must_use]
-    pub fn new(all: &'a [OwnerRule], name: &'a [u8]) -> Self {
-        let matching = all.iter().filter(|rule| name.starts_with(rule.prefix.as_bytes()));
+    pub fn new(tenant_rules: &'a [OwnerRule], name: &'a [u8]) -> Self {
+        let matching = tenant_rules.iter().filter(|rule| name.starts_with(rule.prefix.as_bytes()));
         let (unprefixed, mut rules): (Vec<_>, Vec<_>) =
             matching.partition(|rule| rule.prefix.is_empty());
 
@@ -155,12 +155,12 @@ impl<'a> KeyRules<'a> {
         let pair = |field: &Member| (field.name.clone(), field.value.clone());
         let paths = self.rules.iter().map(|rule| &*rule.place);
         let first_segments = paths.clone().filter_map(|path| Some(path.split_once('.')?.0));
-        let mut known = Hash::new();
+        let mut known_fields = Hash::new();
         for field in paths.chain(first_segments).chain(SESSION_FIELDS) {
-            known.extend(hash.get(field.as_bytes())?.map(pair));
+            known_fields.extend(hash.get(field.as_bytes())?.map(pair));
         }
 
-        Ok(match self.find_in_known_fields(&known, budget) {
+        Ok(match self.find_in_known_fields(&known_fields, budget) {
             Some(found) => found,
             None if hash.bytes() > limits::KEY_VALUE_BYTES_MAX => OwnerFinding::Collection,
             None => self.find_in_any_field(hash.all()?.iter().map(|field| &field.value), budget),
@@ -210,12 +210,13 @@ fn is_deny_list_or_lock(name: &[u8]) -> bool {
         |current: &u8, next: &u8| !current.is_ascii_lowercase() || !next.is_ascii_uppercase();
     let parts = || prefix.chunk_by(is_one_word).chain([name]);
     let words = || parts().flat_map(|part| part.split(|byte| !byte.is_ascii_alphanumeric()));
-    let has = |list: &[&str]| {
+    let contains_any = |list: &[&str]| {
         words().any(|word| list.iter().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes())))
     };
 
     // A name that also mentions a session is not a lock: an app or a user may be called "lock".
-    has(&DENY_LIST_WORDS) || has(&LOCK_WORDS) && !has(&["sess", "session", "sessions"])
+    contains_any(&DENY_LIST_WORDS)
+        || contains_any(&LOCK_WORDS) && !contains_any(&["sess", "session", "sessions"])
 }
 
 /// Returns the first of `contents` that is a user. If there is none, returns the first that reports
@@ -255,7 +256,7 @@ fn find_in_known_field(hash: &Hash, path: &str, budget: &Budget) -> Option<PathC
         return Some(PathContent::from_text(unquoted.unwrap_or(value)));
     }
 
-    let named = path.split_once('.').into_iter();
-    let mut fields = named.chain(SESSION_FIELDS.map(|field| (field, path)));
+    let first_segment = path.split_once('.').into_iter();
+    let mut fields = first_segment.chain(SESSION_FIELDS.map(|field| (field, path)));
     fields.find_map(|(field, path)| Some(find_in_text(hash.get(field.as_bytes())?, path, budget)))
 }

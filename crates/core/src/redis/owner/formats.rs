@@ -62,7 +62,7 @@ const FORMATS: [Format; 5] = [
 #[must_use]
 pub fn read_path(value: &[u8], path: &[&str]) -> PathContent {
     // Laravel's cache wraps the serialized session in a serialized PHP string. Unwrap it.
-    let value = php::string(value).unwrap_or(value);
+    let value = php::unwrap_string(value).unwrap_or(value);
 
     // Several detectors may match. The first format that parses wins.
     let mut content =

@@ -46,7 +46,7 @@ pub(super) fn visit_login(
 
 /// Returns whether a login is revoked by a cutoff that views can match against a token's claims.
 /// The claims contain neither the device nor the grant, so those roots are ignored.
-fn is_cut_by_claims(rows: TenantRows<'_>, roots: Roots<'_>) -> RowsResult<bool> {
+fn is_cutoff_visible_in_claims(rows: TenantRows<'_>, roots: Roots<'_>) -> RowsResult<bool> {
     Ok(revocation::find_cutoff(rows, &Roots { device: None, grant: None, ..roots })?.is_some())
 }
 
@@ -57,8 +57,8 @@ fn is_outdated(
     report: &PendingReport,
     ended_at: UnixMs,
 ) -> RowsResult<bool> {
-    let tokens_end = tenant.tokens_expired_at(ended_at.plus(limits::REQUEST_TTL));
-    Ok(report.purpose == Purpose::Backfill && tokens_end <= clock::earliest_time(ctx)?)
+    let tokens_expired_at = tenant.tokens_expired_at(ended_at.plus(limits::REQUEST_TTL));
+    Ok(report.purpose == Purpose::Backfill && tokens_expired_at <= clock::earliest_time(ctx)?)
 }
 
 /// Adds a change to the feed. If `already_notified` is set, the change is flagged so that it
@@ -99,7 +99,7 @@ fn report_session_to_views(
     let rows = ctx.tenant_rows(tenant);
     let Some(by) = revocation::find_cutoff(rows, &row.roots(&session))? else { return Ok(()) };
     if !report.covers(by.position)
-        || is_cut_by_claims(rows, row.roots(&session))?
+        || is_cutoff_visible_in_claims(rows, row.roots(&session))?
         || is_outdated(ctx, tenant, report, by.at.min(row.idle_expires_at))?
     {
         return Ok(());
@@ -145,12 +145,12 @@ fn report_family_to_views(
 
     // An exchanged family is removed from the index when its revocation is reported.
     let is_exchanged = row.links.parent.is_some();
-    let is_new = if is_exchanged { exchange.is_some() } else { report.covers(by.position) };
+    let is_unreported = if is_exchanged { exchange.is_some() } else { report.covers(by.position) };
     exchange::remove(ctx, id, family, &row)?;
 
     let rows = ctx.tenant_rows(tenant);
-    if !is_new
-        || is_cut_by_claims(rows, row.roots(family))?
+    if !is_unreported
+        || is_cutoff_visible_in_claims(rows, row.roots(family))?
         || is_outdated(ctx, tenant, report, by.at.min(row.idle_expires_at))?
     {
         return Ok(());
@@ -204,11 +204,15 @@ fn report_suspension(
 
 /// Returns whether `report` must list a login whose earliest revocation is `end`. `row_revocation`
 /// is the revocation stored in the login's own row, which is skipped because it has its own event.
-fn is_reported(report: &PendingReport, end: Option<RevokedBy>, mark: Option<&RevokedBy>) -> bool {
+fn should_report(
+    report: &PendingReport,
+    end: Option<RevokedBy>,
+    row_revocation: Option<&RevokedBy>,
+) -> bool {
     end.is_some_and(|by| {
         by.is_permanent()
             && report.covers(by.position)
-            && mark.is_none_or(|mark| mark.position != by.position)
+            && row_revocation.is_none_or(|row_revocation| row_revocation.position != by.position)
     })
 }
 
@@ -219,7 +223,7 @@ fn report_session_to_receivers(
     session: SessionId,
 ) -> RowsResult<()> {
     let Some(loaded) = session::load(ctx.tenant_rows(tenant), &session)? else { return Ok(()) };
-    if is_reported(report, loaded.ended(ctx.now), loaded.row.dead.as_ref()) {
+    if should_report(report, loaded.ended(ctx.now), loaded.row.dead.as_ref()) {
         append_to_listing(ctx, &tenant.id, report, |ended| ended.sessions.push(session));
     }
     Ok(())
@@ -234,7 +238,7 @@ fn report_family_to_receivers(
     let Some(loaded) = family::load(ctx.tenant_rows(tenant), family)? else { return Ok(()) };
     // Ignore a revocation that came after the family had expired.
     let end = loaded.revoked.filter(|by| by.at < loaded.row.idle_expires_at);
-    if is_reported(report, end, loaded.row.dead.as_ref()) {
+    if should_report(report, end, loaded.row.dead.as_ref()) {
         append_to_listing(ctx, &tenant.id, report, |ended| ended.families.push(family));
     }
     Ok(())
@@ -248,15 +252,15 @@ fn append_to_listing(
     report: &PendingReport,
     add: impl FnOnce(&mut Ended),
 ) {
-    let but_for_some = report.purpose == Purpose::Events;
-    if let Some((_, Change::Ended(last))) = ctx.changes.last_mut()
-        && last.but_for_some == but_for_some
-        && last.sessions.len() + last.families.len() < limits::ENDED_MAX
+    let has_exceptions = report.purpose == Purpose::Events;
+    if let Some((_, Change::Ended(last_list))) = ctx.changes.last_mut()
+        && last_list.but_for_some == has_exceptions
+        && last_list.sessions.len() + last_list.families.len() < limits::ENDED_MAX
     {
-        return add(last);
+        return add(last_list);
     }
 
-    let mut ended = Ended { but_for_some, ..Ended::default() };
+    let mut ended = Ended { but_for_some: has_exceptions, ..Ended::default() };
     add(&mut ended);
     ctx.changes.push((id.clone(), Change::Ended(Box::new(ended))));
 }

@@ -6,23 +6,23 @@ use super::*;
 use crate::bootstrap::with_members_digest;
 
 /// Starts three nodes in `order`, and asserts that they form one cluster with the expected ids.
-async fn starts_in_order(order: [usize; 3]) {
-    let addresses = addresses(3).await;
+async fn assert_bootstrap_in_order(order: [usize; 3]) {
+    let addresses = free_addresses(3).await;
     let mut nodes = Vec::new();
-    let mut forming = Vec::new();
+    let mut tasks = Vec::new();
     for index in order {
         let node = Node::start(&addresses[index], &MemDisk::new(), false).await;
-        forming.push((index, node.form(flags(&addresses))));
+        tasks.push((index, node.spawn_bootstrap(flags(&addresses))));
         nodes.push(node);
     }
 
     let mut clusters = BTreeSet::new();
-    for (index, forming) in forming {
-        let formed = expect_formed(forming).await;
-        assert_eq!(formed.identity.node, index as NodeId + 1);
-        clusters.insert(formed.identity.cluster);
+    for (index, task) in tasks {
+        let outcome = expect_formed(task).await;
+        assert_eq!(outcome.identity.node, index as NodeId + 1);
+        clusters.insert(outcome.identity.cluster);
 
-        let Some(members) = formed.first_members else {
+        let Some(members) = outcome.first_members else {
             assert_ne!(index, 0, "the first address forms the cluster");
             continue;
         };
@@ -36,24 +36,24 @@ async fn starts_in_order(order: [usize; 3]) {
 #[tokio::test]
 async fn three_nodes_bootstrap_in_any_start_order() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2]] {
-        starts_in_order(order).await;
+        assert_bootstrap_in_order(order).await;
     }
 }
 
 #[tokio::test]
 async fn three_nodes_bootstrap_when_the_initiator_starts_last() {
     for order in [[1, 2, 0], [2, 1, 0], [2, 0, 1]] {
-        starts_in_order(order).await;
+        assert_bootstrap_in_order(order).await;
     }
 }
 
 #[tokio::test]
 async fn single_node_needs_no_join_list() {
-    let addresses = addresses(1).await;
+    let addresses = free_addresses(1).await;
     let disk = MemDisk::new();
     let node = Node::start(&addresses[0], &disk, false).await;
 
-    let formed = expect_formed(node.form(Flags { expect: 1, join: vec![] })).await;
+    let formed = expect_formed(node.spawn_bootstrap(Flags { expect: 1, join: vec![] })).await;
     assert_eq!(formed.identity.node, 1);
     assert_eq!(formed.first_members.unwrap().len(), 1);
 
@@ -63,13 +63,13 @@ async fn single_node_needs_no_join_list() {
 
 /// In step 1 of the bootstrap, no node writes an identity until all initial members respond.
 #[tokio::test]
-async fn an_initiator_that_still_waits_has_written_nothing() {
-    let addresses = addresses(3).await;
+async fn no_identity_is_stored_until_all_initial_members_respond() {
+    let addresses = free_addresses(3).await;
     let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
     let first = Node::start(&addresses[0], &disks[0], false).await;
     let second = Node::start(&addresses[1], &disks[1], false).await;
-    let first_task = first.form(flags(&addresses));
-    let second_task = second.form(flags(&addresses));
+    let first_task = first.spawn_bootstrap(flags(&addresses));
+    let second_task = second.spawn_bootstrap(flags(&addresses));
 
     // The third address accepts a connection, but never responds.
     let third = TcpListener::bind(&addresses[2]).await.unwrap();
@@ -86,7 +86,8 @@ async fn an_initiator_that_still_waits_has_written_nothing() {
     for (address, disk) in addresses.iter().zip(&disks) {
         nodes.push(Node::start(address, disk, false).await);
     }
-    let forming: Vec<_> = nodes.iter().map(|node| node.form(flags(&addresses))).collect();
+    let forming: Vec<_> =
+        nodes.iter().map(|node| node.spawn_bootstrap(flags(&addresses))).collect();
     for forming in forming {
         expect_formed(forming).await;
     }
@@ -96,7 +97,7 @@ async fn an_initiator_that_still_waits_has_written_nothing() {
 #[tokio::test]
 async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
     for accepted in 1..=3 {
-        let addresses = addresses(3).await;
+        let addresses = free_addresses(3).await;
         let cluster = with_members_digest(ClusterId([9; 16]), &addresses);
         let disks: Vec<_> = (0..3)
             .map(|index| {
@@ -113,7 +114,8 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
             nodes.push(Node::start(address, disk, false).await);
         }
 
-        let forming: Vec<_> = nodes.iter().map(|node| node.form(flags(&addresses))).collect();
+        let forming: Vec<_> =
+            nodes.iter().map(|node| node.spawn_bootstrap(flags(&addresses))).collect();
         for (index, forming) in forming.into_iter().enumerate() {
             let formed = expect_formed(forming).await;
             assert_eq!(formed.identity, Identity { cluster, node: index as NodeId + 1 });
@@ -125,25 +127,25 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
 /// After Raft has been initialised, the initiator sends no more offers when it restarts.
 #[tokio::test]
 async fn initiator_of_a_formed_cluster_restarts_as_an_ordinary_member() {
-    let addresses = addresses(3).await;
+    let addresses = free_addresses(3).await;
     let identity =
         Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 1 };
     // `true` means that the node already has a log.
     let node = Node::start(&addresses[0], &stamped_disk(identity), true).await;
-    let formed = expect_formed(node.form(flags(&addresses))).await;
+    let formed = expect_formed(node.spawn_bootstrap(flags(&addresses))).await;
     assert_eq!(formed, BootstrapOutcome { identity, first_members: None });
 }
 
 #[tokio::test]
-async fn acceptor_that_lost_its_disk_receives_the_offer_again() {
-    let addresses = addresses(2).await;
+async fn node_that_lost_its_disk_during_bootstrap_gets_its_identity_again() {
+    let addresses = free_addresses(2).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses);
     let first =
         Node::start(&addresses[0], &stamped_disk(Identity { cluster, node: 1 }), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
 
-    let first_task = first.form(flags(&addresses));
-    let second_task = second.form(flags(&addresses));
+    let first_task = first.spawn_bootstrap(flags(&addresses));
+    let second_task = second.spawn_bootstrap(flags(&addresses));
     assert_eq!(expect_formed(second_task).await.identity, Identity { cluster, node: 2 });
     assert_eq!(expect_formed(first_task).await.identity, Identity { cluster, node: 1 });
 }
@@ -151,14 +153,14 @@ async fn acceptor_that_lost_its_disk_receives_the_offer_again() {
 /// An initiator with an empty disk generates a new cluster id. Nodes that have stored the old id
 /// refuse the offer, and the error tells the operator what to do.
 #[tokio::test]
-async fn initiator_that_lost_its_disk_is_refused_by_stamped_nodes() {
-    let addresses = addresses(2).await;
+async fn initiator_that_lost_its_disk_is_refused_by_nodes_with_the_old_cluster_id() {
+    let addresses = free_addresses(2).await;
     let before = Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 2 };
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &stamped_disk(before), false).await;
 
-    let second_task = second.form(flags(&addresses));
-    let error = expect_failure(first.form(flags(&addresses))).await;
+    let second_task = second.spawn_bootstrap(flags(&addresses));
+    let error = expect_failure(first.spawn_bootstrap(flags(&addresses))).await;
     assert!(matches!(error, BootstrapError::Refused { node: 2, .. }), "{error}");
     assert!(error.to_string().contains("empty the directory"), "{error}");
     assert_eq!(expect_formed(second_task).await.identity, before);
@@ -168,7 +170,7 @@ async fn initiator_that_lost_its_disk_is_refused_by_stamped_nodes() {
 /// form a cluster.
 #[tokio::test]
 async fn overlapping_bootstraps_form_at_most_one_cluster() {
-    let addresses = addresses(3).await;
+    let addresses = free_addresses(3).await;
     let all = flags(&addresses);
     let subset = flags(&addresses[1..]);
     let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
@@ -177,9 +179,9 @@ async fn overlapping_bootstraps_form_at_most_one_cluster() {
         nodes.push(Node::start(address, disk, false).await);
     }
 
-    let a = nodes[0].form(all.clone());
-    let b = nodes[1].form(subset);
-    let c = nodes[2].form(all);
+    let a = nodes[0].spawn_bootstrap(all.clone());
+    let b = nodes[1].spawn_bootstrap(subset);
+    let c = nodes[2].spawn_bootstrap(all);
     let outcomes = [timeout(TEST_TIMEOUT, a).await, timeout(TEST_TIMEOUT, b).await];
     c.abort();
 
@@ -193,34 +195,34 @@ async fn overlapping_bootstraps_form_at_most_one_cluster() {
 
 #[tokio::test]
 async fn flag_mismatch_error_lists_the_differing_addresses() {
-    let addresses = addresses(3).await;
+    let addresses = free_addresses(3).await;
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
-    let _second_task = second.form(flags(&addresses));
+    let _second_task = second.spawn_bootstrap(flags(&addresses));
     wait_until("the second node knows its flags", || {
         second.join_handler.expected_members().is_some()
     })
     .await;
 
-    let error = expect_failure(first.form(flags(&addresses[..2]))).await;
+    let error = expect_failure(first.spawn_bootstrap(flags(&addresses[..2]))).await;
     let message = error.to_string();
     assert!(message.contains("use the same flags") && message.contains(&addresses[2]), "{message}");
 }
 
 #[tokio::test]
-async fn flags_that_changed_while_a_cluster_was_formed_are_refused() {
-    let addresses = addresses(3).await;
+async fn join_flag_changed_during_bootstrap_is_refused() {
+    let addresses = free_addresses(3).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses[..2]);
     let disk = stamped_disk(Identity { cluster, node: 1 });
     let node = Node::start(&addresses[0], &disk, false).await;
 
-    let error = expect_failure(node.form(flags(&addresses))).await;
+    let error = expect_failure(node.spawn_bootstrap(flags(&addresses))).await;
     assert!(matches!(error, BootstrapError::FlagsChanged { cluster: c } if c == cluster));
 }
 
 #[tokio::test]
-async fn inconsistent_flags_are_refused_before_stamping() {
-    let addresses = addresses(3).await;
+async fn inconsistent_flags_are_refused_before_an_identity_is_stored() {
+    let addresses = free_addresses(3).await;
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let cases = [
         (Flags { expect: 2, join: addresses.clone() }, "names 3 different addresses"),
@@ -230,7 +232,7 @@ async fn inconsistent_flags_are_refused_before_stamping() {
     ];
 
     for (flags, message) in cases {
-        let error = expect_failure(node.form(flags)).await;
+        let error = expect_failure(node.spawn_bootstrap(flags)).await;
         assert!(error.to_string().contains(message), "{message}: {error}");
     }
     assert_eq!(node.join_handler.identity(), None);
@@ -240,15 +242,15 @@ async fn inconsistent_flags_are_refused_before_stamping() {
 /// second time.
 #[tokio::test]
 async fn an_initiator_whose_log_is_lost_does_not_form_its_cluster_again() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses);
     let second =
         Node::start(&addresses[1], &stamped_disk(Identity { cluster, node: 2 }), true).await;
-    second.run(&[(1, addresses[0].clone()), (2, addresses[1].clone())]);
+    second.act_as_member(&[(1, addresses[0].clone()), (2, addresses[1].clone())]);
 
     let first =
         Node::start(&addresses[0], &stamped_disk(Identity { cluster, node: 1 }), false).await;
-    let error = expect_failure(first.form(flags(&addresses))).await;
+    let error = expect_failure(first.spawn_bootstrap(flags(&addresses))).await;
     assert!(matches!(error, BootstrapError::LostLog { .. }), "{error}");
 }
 
@@ -260,17 +262,17 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
         let mut interrupted = 0;
         let mut completed = 0;
         for calls in 0..12 {
-            let addresses = addresses(2).await;
+            let addresses = free_addresses(2).await;
             let disks = [MemDisk::new(), MemDisk::new()];
             // Create the data directories first, so that the failure hits only the bootstrap's
             // writes.
-            disks.iter().for_each(|disk| drop(open(disk)));
+            disks.iter().for_each(|disk| drop(open_data_dir(disk)));
             let first = Node::start(&addresses[0], &disks[0], false).await;
             let second = Node::start(&addresses[1], &disks[1], false).await;
 
             disks[crashing].stop_after(calls);
-            let first_task = first.form(flags(&addresses));
-            let second_task = second.form(flags(&addresses));
+            let first_task = first.spawn_bootstrap(flags(&addresses));
+            let second_task = second.spawn_bootstrap(flags(&addresses));
             // The initiator always finishes: it succeeds, is refused, or fails to write its
             // identity.
             let outcome = timeout(TEST_TIMEOUT, first_task).await.unwrap().unwrap();
@@ -279,25 +281,28 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
             second.crash(Some(second_task)).await;
             disks.iter().for_each(|disk| disk.crash(jeton_storage::disk::Loss::Unsynced));
 
-            let before = read_stamp(&disks[0]);
+            let identity_at_crash = read_stamp(&disks[0]);
             *(if outcome.is_ok() { &mut completed } else { &mut interrupted }) += 1;
             if outcome.is_ok() {
-                let stamps = [before, read_stamp(&disks[1])].map(|stamp| stamp.unwrap().cluster);
+                let stamps =
+                    [identity_at_crash, read_stamp(&disks[1])].map(|stamp| stamp.unwrap().cluster);
                 assert_eq!(stamps[0], stamps[1], "both nodes must have stored the same cluster id");
             }
 
             // Restart both nodes with working disks.
             let first = Node::start(&addresses[0], &disks[0], false).await;
             let second = Node::start(&addresses[1], &disks[1], false).await;
-            let first_task = first.form(flags(&addresses));
-            let second_task = second.form(flags(&addresses));
+            let first_task = first.spawn_bootstrap(flags(&addresses));
+            let second_task = second.spawn_bootstrap(flags(&addresses));
 
-            let first_task = expect_formed(first_task).await;
-            let second_task = expect_formed(second_task).await;
-            assert!(first_task.first_members.is_some() && second_task.first_members.is_none());
-            assert_eq!(first_task.identity.cluster, second_task.identity.cluster);
-            if let Some(before) = before {
-                assert_eq!(first_task.identity, before, "the stored identity changed");
+            let first_outcome = expect_formed(first_task).await;
+            let second_outcome = expect_formed(second_task).await;
+            assert!(
+                first_outcome.first_members.is_some() && second_outcome.first_members.is_none()
+            );
+            assert_eq!(first_outcome.identity.cluster, second_outcome.identity.cluster);
+            if let Some(before) = identity_at_crash {
+                assert_eq!(first_outcome.identity, before, "the stored identity changed");
             }
         }
         assert!(interrupted > 1 && completed > 1, "{interrupted} interrupted, {completed} not");
@@ -308,13 +313,13 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
 /// retry an offer that arrives in between.
 #[tokio::test]
 async fn offer_is_retried_while_the_receiver_is_starting() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
 
-    let first_task = first.form(flags(&addresses));
+    let first_task = first.spawn_bootstrap(flags(&addresses));
     wait_until("the initiator offers", || first.join_handler.identity().is_some()).await;
-    let second_task = second.form(flags(&addresses));
+    let second_task = second.spawn_bootstrap(flags(&addresses));
     assert!(expect_formed(first_task).await.first_members.is_some());
     assert_eq!(expect_formed(second_task).await.identity.node, 2);
 }

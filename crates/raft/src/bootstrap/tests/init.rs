@@ -13,7 +13,7 @@ async fn start_waiting_node(
     disk: &MemDisk,
 ) -> (Node, Arc<StartProgress>, BootstrapTask) {
     let node = Node::start(address, disk, false).await;
-    let (progress, forming) = node.form_with_progress(Flags::default());
+    let (progress, forming) = node.spawn_bootstrap_with_progress(Flags::default());
     (node, progress, forming)
 }
 
@@ -38,7 +38,7 @@ async fn expect_refusal(call: JoinHandle<Result<ClusterId, InitError>>) -> Strin
 #[tokio::test]
 async fn any_node_can_form_the_cluster_on_an_init_request() {
     for initiator in 0..3 {
-        let addresses = addresses(3).await;
+        let addresses = free_addresses(3).await;
         let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
         let mut nodes = Vec::new();
         let mut progresses = Vec::new();
@@ -66,14 +66,14 @@ async fn any_node_can_form_the_cluster_on_an_init_request() {
 
         // The init call returns only when the node has started, so simulate the start.
         let cluster = *clusters.first().unwrap();
-        progresses[initiator].change(|state| state.phase = Phase::Started(cluster));
+        progresses[initiator].update(|state| state.phase = Phase::Started(cluster));
         assert_eq!(timeout(TEST_TIMEOUT, call).await.unwrap().unwrap().unwrap(), cluster);
     }
 }
 
 #[tokio::test]
 async fn init_with_a_missing_member_times_out_and_writes_nothing() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let disk = MemDisk::new();
     let (node, progress, forming) = start_waiting_node(&addresses[0], &disk).await;
 
@@ -96,7 +96,7 @@ async fn init_with_a_missing_member_times_out_and_writes_nothing() {
 
 #[tokio::test]
 async fn invalid_member_lists_are_refused_with_a_reason() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let (_node, progress, _forming) = start_waiting_node(&addresses[0], &MemDisk::new()).await;
 
     let many: Vec<String> = (0..101).map(|port| format!("127.0.0.1:{port}")).collect();
@@ -115,9 +115,9 @@ async fn invalid_member_lists_are_refused_with_a_reason() {
 
 #[tokio::test]
 async fn node_with_bootstrap_expect_refuses_init() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
-    let (progress, _forming) = node.form_with_progress(flags(&addresses));
+    let (progress, _forming) = node.spawn_bootstrap_with_progress(flags(&addresses));
     let message = expect_refusal(spawn_init(&progress, &addresses, TEST_TIMEOUT)).await;
     assert!(message.contains("--bootstrap-expect 2"), "{message}");
 }
@@ -129,9 +129,9 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
     let mut resumed = 0;
     let mut requested_again = 0;
     for calls in 0..16 {
-        let addresses = addresses(2).await;
+        let addresses = free_addresses(2).await;
         let disks = [MemDisk::new(), MemDisk::new()];
-        disks.iter().for_each(|disk| drop(open(disk)));
+        disks.iter().for_each(|disk| drop(open_data_dir(disk)));
         let (first, progress, first_task) = start_waiting_node(&addresses[0], &disks[0]).await;
         let (second, _, second_task) = start_waiting_node(&addresses[1], &disks[1]).await;
 
@@ -145,12 +145,12 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
         first.crash(None).await;
         second.crash(Some(second_task)).await;
         disks.iter().for_each(|disk| disk.crash(Loss::Unsynced));
-        let before = read_stamp(&disks[0]);
+        let identity_at_crash = read_stamp(&disks[0]);
 
         // Restart. A node that has stored its identity resumes; otherwise it needs a new request.
         let (first, progress, first_task) = start_waiting_node(&addresses[0], &disks[0]).await;
         let (second, _, second_task) = start_waiting_node(&addresses[1], &disks[1]).await;
-        let call = match before {
+        let call = match identity_at_crash {
             Some(_) => {
                 resumed += 1;
                 wait_until("the init resumes", || progress.state().forming.is_some()).await;
@@ -170,7 +170,7 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
         assert!(first_outcome.first_members.is_some() && second_outcome.first_members.is_none());
         assert_eq!(first_outcome.identity.cluster, second_outcome.identity.cluster);
         assert!(
-            before.is_none_or(|before| before == first_outcome.identity),
+            identity_at_crash.is_none_or(|before| before == first_outcome.identity),
             "the stored identity changed"
         );
 
@@ -187,7 +187,7 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
 #[tokio::test]
 async fn concurrent_init_requests_form_at_most_one_cluster() {
     for _ in 0..4 {
-        let addresses = addresses(3).await;
+        let addresses = free_addresses(3).await;
         let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
         let (first_node, first, mut forming_first) =
             start_waiting_node(&addresses[0], &disks[0]).await;
@@ -228,7 +228,7 @@ async fn concurrent_init_requests_form_at_most_one_cluster() {
 
 #[tokio::test]
 async fn init_with_a_member_of_another_cluster_is_refused_and_writes_nothing() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let other = Identity { cluster: ClusterId([5; 16]), node: 7 };
     let second = Node::start(&addresses[1], &stamped_disk(other), false).await;
     let disk = MemDisk::new();
@@ -244,7 +244,7 @@ async fn init_with_a_member_of_another_cluster_is_refused_and_writes_nothing() {
 
 #[tokio::test]
 async fn refused_init_does_not_block_a_corrected_member_list() {
-    let addresses = addresses(3).await;
+    let addresses = free_addresses(3).await;
     let other = Identity { cluster: ClusterId([5; 16]), node: 7 };
     let foreign = Node::start(&addresses[2], &stamped_disk(other), true).await;
     let first_disk = MemDisk::new();
@@ -252,27 +252,30 @@ async fn refused_init_does_not_block_a_corrected_member_list() {
     let (_first, progress, forming) = start_waiting_node(&addresses[0], &first_disk).await;
     let (_second, _, joining) = start_waiting_node(&addresses[1], &second_disk).await;
 
-    let wrong = [addresses[0].clone(), addresses[2].clone()];
-    let message = expect_refusal(spawn_init(&progress, &wrong, TEST_TIMEOUT)).await;
+    let invalid_members = [addresses[0].clone(), addresses[2].clone()];
+    let message = expect_refusal(spawn_init(&progress, &invalid_members, TEST_TIMEOUT)).await;
     assert!(message.contains(&addresses[2]) && message.contains("node 7"), "{message}");
     assert_eq!(progress.state().identity, None);
 
-    let right = spawn_init(&progress, &addresses[..2], TEST_TIMEOUT);
-    assert_eq!(expect_formed(forming).await.first_members.expect("this node is the initiator").len(), 2);
+    let corrected_init = spawn_init(&progress, &addresses[..2], TEST_TIMEOUT);
+    assert_eq!(
+        expect_formed(forming).await.first_members.expect("this node is the initiator").len(),
+        2
+    );
     assert_eq!(expect_formed(joining).await.identity.node, 2);
     assert_eq!(progress.state().refusal, None);
-    right.abort();
+    corrected_init.abort();
     drop(foreign);
 }
 
 #[tokio::test]
 async fn init_on_a_recovering_node_does_not_report_success() {
     let progress = StartProgress::new("a:1".to_owned(), Flags::default());
-    progress.change(|state| state.phase = Phase::Recovering);
+    progress.update(|state| state.phase = Phase::Recovering);
     let call = spawn_init(&progress, &[], TEST_TIMEOUT);
     wait_until("the init request is pending", || progress.requested_members().is_some()).await;
 
-    progress.change(|state| state.phase = Phase::Started(ClusterId([5; 16])));
+    progress.update(|state| state.phase = Phase::Started(ClusterId([5; 16])));
     let result = timeout(TEST_TIMEOUT, call).await.unwrap().unwrap();
     assert!(matches!(result, Err(InitError::Started)), "{result:?}");
 }

@@ -12,7 +12,7 @@ const CLUSTER: ClusterId = ClusterId([5; 16]);
 async fn formed_member(address: &str, members: &[(NodeId, String)]) -> Node {
     let disk = stamped_disk(Identity { cluster: CLUSTER, node: members[0].0 });
     let node = Node::start(address, &disk, true).await;
-    node.run(members);
+    node.act_as_member(members);
     node
 }
 
@@ -38,17 +38,17 @@ async fn offer(
 
 #[tokio::test]
 async fn empty_disk_at_a_member_address_is_refused_with_advice() {
-    let addresses = addresses(3).await;
+    let addresses = free_addresses(3).await;
     let members: Vec<_> = addresses.iter().cloned().enumerate().collect();
     let members: Vec<_> = members.into_iter().map(|(i, a)| (i as NodeId + 1, a)).collect();
     let _second = formed_member(&addresses[1], &members[1..]).await;
-    _second.run(&members);
+    _second.act_as_member(&members);
 
     // Test both the node that would form the cluster (index 0) and one that would not.
     for lost in [0, 2] {
         let disk = MemDisk::new();
         let node = Node::start(&addresses[lost], &disk, false).await;
-        let error = expect_failure(node.form(flags(&addresses))).await;
+        let error = expect_failure(node.spawn_bootstrap(flags(&addresses))).await;
         let BootstrapError::LostDisk { cluster, node: id, .. } = &error else { panic!("{error}") };
         assert_eq!((*cluster, *id), (CLUSTER, lost as NodeId + 1));
         assert!(error.to_string().contains("jeton cluster remove"), "{error}");
@@ -61,14 +61,14 @@ async fn empty_disk_at_a_member_address_is_refused_with_advice() {
 /// The node with the first address of the list was replaced. It must wait, and not form a second
 /// cluster.
 #[tokio::test]
-async fn a_node_that_finds_a_cluster_which_does_not_know_it_waits_to_be_added() {
-    let addresses = addresses(3).await;
+async fn new_node_waits_to_be_added_to_an_existing_cluster() {
+    let addresses = free_addresses(3).await;
     let members = [(2, addresses[1].clone()), (3, addresses[2].clone())];
     let _second = formed_member(&addresses[1], &members).await;
     let _third = formed_member(&addresses[2], &members).await;
 
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
-    let forming = node.form(flags(&addresses));
+    let forming = node.spawn_bootstrap(flags(&addresses));
     wait_until("the cluster was seen", || node.join_handler.foreign_cluster() == Some(CLUSTER))
         .await;
     assert_eq!(node.join_handler.identity(), None);
@@ -83,8 +83,8 @@ async fn a_node_that_finds_a_cluster_which_does_not_know_it_waits_to_be_added() 
 /// The leader crashes after the new node has stored its id, but before it becomes a member. The
 /// retry must reuse that id.
 #[tokio::test]
-async fn an_addition_that_was_interrupted_can_be_repeated() {
-    let addresses = addresses(2).await;
+async fn interrupted_addition_is_retried_with_the_same_node_id() {
+    let addresses = free_addresses(2).await;
     let mut members = vec![(2, addresses[0].clone())];
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
 
@@ -101,7 +101,7 @@ async fn an_addition_that_was_interrupted_can_be_repeated() {
 
 #[tokio::test]
 async fn wiped_or_removed_node_cannot_rejoin_with_its_old_id() {
-    let addresses = addresses(3).await;
+    let addresses = free_addresses(3).await;
     let members = [(2, addresses[0].clone()), (3, addresses[1].clone())];
 
     // Node 3 is still a member, but its disk is empty.
@@ -118,7 +118,7 @@ async fn wiped_or_removed_node_cannot_rejoin_with_its_old_id() {
 
 #[tokio::test]
 async fn a_node_of_another_cluster_is_not_added() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let members = [(2, addresses[0].clone())];
     let other = ClusterId([6; 16]);
     let disk = stamped_disk(Identity { cluster: other, node: 1 });
@@ -129,8 +129,8 @@ async fn a_node_of_another_cluster_is_not_added() {
 }
 
 #[tokio::test]
-async fn a_node_is_added_under_the_address_that_it_advertises() {
-    let addresses = addresses(2).await;
+async fn node_cannot_be_added_under_an_address_it_does_not_advertise() {
+    let addresses = free_addresses(2).await;
     let members = [(2, addresses[0].clone())];
     let _node = Node::start(&addresses[1], &MemDisk::new(), false).await;
 
@@ -157,46 +157,46 @@ fn bootstrap_offer(addresses: &[String], node: NodeId, boot_id: u64) -> Offer {
 /// store the offered identity.
 #[tokio::test]
 async fn offer_with_a_stale_boot_id_is_refused() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
-    let _forming = node.form(flags(&addresses));
+    let _forming = node.spawn_bootstrap(flags(&addresses));
     wait_until("the node knows its flags", || node.join_handler.expected_members().is_some()).await;
 
     let delayed =
         bootstrap_offer(&addresses, 2, node.join_handler.probe_response().boot_id + 1_000_000);
-    let refused = node.join_handler.clone().offer(delayed).await.unwrap_err();
+    let refused = node.join_handler.clone().handle_offer(delayed).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::Restarted), "{refused}");
     assert_eq!(node.join_handler.identity(), None);
 }
 
 #[tokio::test]
 async fn offer_from_a_non_initiator_or_with_a_wrong_id_is_refused() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
-    let _forming = node.form(flags(&addresses));
+    let _forming = node.spawn_bootstrap(flags(&addresses));
     wait_until("the node knows its flags", || node.join_handler.expected_members().is_some()).await;
     let boot_id = node.join_handler.probe_response().boot_id;
     let good = bootstrap_offer(&addresses, 2, boot_id);
 
     let from_non_initiator = Offer { caller: addresses[1].clone(), ..good.clone() };
-    let refused = node.join_handler.clone().offer(from_non_initiator).await.unwrap_err();
+    let refused = node.join_handler.clone().handle_offer(from_non_initiator).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::NotInitiator(_)), "{refused}");
 
     let wrong_id = bootstrap_offer(&addresses, 3, boot_id);
-    let refused = node.join_handler.clone().offer(wrong_id).await.unwrap_err();
+    let refused = node.join_handler.clone().handle_offer(wrong_id).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::WrongNodeId(3)), "{refused}");
 
     // Even a valid offer is refused once the node knows of an existing cluster.
     node.join_handler.record_foreign_cluster(ClusterId([6; 16]), "elsewhere");
-    let refused = node.join_handler.clone().offer(good).await.unwrap_err();
+    let refused = node.join_handler.clone().handle_offer(good).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::ClusterExists { .. }), "{refused}");
     assert_eq!(node.join_handler.identity(), None);
 }
 
 /// A node may accept an offer only after it has stored the identity durably.
 #[tokio::test]
-async fn an_offer_that_can_not_be_made_durable_is_refused() {
-    let addresses = addresses(2).await;
+async fn offer_is_refused_when_fsync_fails() {
+    let addresses = free_addresses(2).await;
     let members = [(2, addresses[0].clone())];
     let disk = MemDisk::new();
     let node = Node::start(&addresses[1], &disk, false).await;
@@ -218,7 +218,7 @@ async fn an_offer_that_can_not_be_made_durable_is_refused() {
 /// own address there must not conclude that it has lost its disk.
 #[tokio::test]
 async fn empty_node_waits_while_the_cluster_has_no_leader() {
-    let addresses = addresses(2).await;
+    let addresses = free_addresses(2).await;
     let members = vec![(1, addresses[0].clone()), (2, addresses[1].clone())];
     let disk = stamped_disk(Identity { cluster: CLUSTER, node: 2 });
     let second = Node::start(&addresses[1], &disk, true).await;
@@ -230,13 +230,13 @@ async fn empty_node_waits_while_the_cluster_has_no_leader() {
     second.join_handler.set_view_source(Arc::new(move || leaderless.clone()));
 
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
-    let forming = node.form(flags(&addresses));
+    let forming = node.spawn_bootstrap(flags(&addresses));
     wait_until("the cluster was seen", || node.join_handler.foreign_cluster() == Some(CLUSTER))
         .await;
     assert!(!forming.is_finished());
     assert_eq!(node.join_handler.identity(), None);
 
     // Once the member knows a leader, its member list is trusted, and the lost disk is reported.
-    second.run(&members);
+    second.act_as_member(&members);
     assert!(matches!(expect_failure(forming).await, BootstrapError::LostDisk { node: 1, .. }));
 }

@@ -4,9 +4,9 @@ use super::*;
 
 const SERVICE: &str = "dns+srv://_peer._tcp.jeton";
 
-async fn start_with_resolver(address: &str, names: &Arc<FakeResolver>) -> Node {
+async fn start_with_resolver(address: &str, resolver: &Arc<FakeResolver>) -> Node {
     let node = Node::start(address, &MemDisk::new(), false).await;
-    Node { names: names.clone(), ..node }
+    Node { resolver: resolver.clone(), ..node }
 }
 
 fn discovery_flags(join: &str) -> Flags {
@@ -17,15 +17,15 @@ fn discovery_flags(join: &str) -> Flags {
 #[tokio::test]
 async fn discovered_nodes_form_one_cluster_once_all_respond() {
     for join in ["jeton:0", SERVICE] {
-        let addresses = addresses(3).await;
-        let names = Arc::new(FakeResolver::default());
+        let addresses = free_addresses(3).await;
+        let resolver = Arc::new(FakeResolver::default());
         let mut nodes = Vec::new();
         let mut forming = Vec::new();
         for address in addresses.iter().rev() {
             assert!(forming.iter().all(|forming: &JoinHandle<_>| !forming.is_finished()));
-            let node = start_with_resolver(address, &names).await;
-            names.0.lock().push(address.clone());
-            forming.push(node.form(discovery_flags(join)));
+            let node = start_with_resolver(address, &resolver).await;
+            resolver.0.lock().push(address.clone());
+            forming.push(node.spawn_bootstrap(discovery_flags(join)));
             nodes.push(node);
         }
 
@@ -42,14 +42,14 @@ async fn discovered_nodes_form_one_cluster_once_all_respond() {
 
 #[tokio::test]
 async fn name_that_resolves_to_too_many_nodes_is_reported() {
-    let addresses = addresses(4).await;
-    let names = Arc::new(FakeResolver(parking_lot::Mutex::new(addresses.clone())));
+    let addresses = free_addresses(4).await;
+    let resolver = Arc::new(FakeResolver(parking_lot::Mutex::new(addresses.clone())));
     let mut nodes = Vec::new();
     for address in &addresses {
-        nodes.push(start_with_resolver(address, &names).await);
+        nodes.push(start_with_resolver(address, &resolver).await);
     }
 
-    let (progress, forming) = nodes[0].form_with_progress(discovery_flags("jeton:0"));
+    let (progress, forming) = nodes[0].spawn_bootstrap_with_progress(discovery_flags("jeton:0"));
     wait_until("the node reports a refusal", || progress.state().refusal.is_some()).await;
     let message = progress.not_ready_reason();
     assert!(
@@ -63,14 +63,14 @@ async fn name_that_resolves_to_too_many_nodes_is_reported() {
 /// still has `--bootstrap-expect 1`. It must not form a second cluster.
 #[tokio::test]
 async fn no_cluster_forms_while_extra_discovered_nodes_are_unreachable() {
-    let addresses = addresses(3).await;
-    let names = Arc::new(FakeResolver(parking_lot::Mutex::new(vec![addresses[1].clone()])));
-    let node = start_with_resolver(&addresses[0], &names).await;
+    let addresses = free_addresses(3).await;
+    let resolver = Arc::new(FakeResolver(parking_lot::Mutex::new(vec![addresses[1].clone()])));
+    let node = start_with_resolver(&addresses[0], &resolver).await;
     let (progress, forming) =
-        node.form_with_progress(Flags { expect: 1, ..discovery_flags(SERVICE) });
+        node.spawn_bootstrap_with_progress(Flags { expect: 1, ..discovery_flags(SERVICE) });
     wait_until("the peer is reported missing", || !progress.state().missing.is_empty()).await;
 
-    names.0.lock().clone_from(&addresses);
+    resolver.0.lock().clone_from(&addresses);
     wait_until("the node reports a refusal", || progress.state().refusal.is_some()).await;
     assert!(
         progress.not_ready_reason().contains("--join names 3 nodes"),
@@ -80,6 +80,6 @@ async fn no_cluster_forms_while_extra_discovered_nodes_are_unreachable() {
     assert!(node.join_handler.identity().is_none());
 
     // Once DNS lists only this node, it may form a cluster alone.
-    names.0.lock().truncate(1);
+    resolver.0.lock().truncate(1);
     assert!(expect_formed(forming).await.first_members.is_some());
 }

@@ -149,7 +149,7 @@ impl Connections {
     /// Drops an unresponsive connection, so that the next call reconnects: after an outage, TCP
     /// stays silent long after the network has recovered. Keeps a connection that is younger than
     /// the connect timeout.
-    pub(crate) fn replace(&self, address: &str, member: NodeId, lane: Lane) {
+    pub(crate) fn drop_unresponsive(&self, address: &str, member: NodeId, lane: Lane) {
         let key = (address.to_owned(), Some(member), lane);
         let mut channels = self.channels.lock();
         if channels.get(&key).is_some_and(|(_, created_at)| created_at.elapsed() >= CONNECT_TIMEOUT)
@@ -159,8 +159,8 @@ impl Connections {
     }
 
     /// Drops the connections to a peer that was removed or moved.
-    pub(crate) fn forget(&self, address: &str) {
-        self.channels.lock().retain(|(known, ..), _| known != address);
+    pub(crate) fn drop_connections(&self, address: &str) {
+        self.channels.lock().retain(|(cached_address, ..), _| cached_address != address);
     }
 }
 

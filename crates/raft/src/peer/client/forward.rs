@@ -62,10 +62,10 @@ struct QueuedCommands {
 impl QueuedCommands {
     /// Builds the request, and adds the queueing time to each command's age.
     fn into_request(mut self, now: Instant) -> pb::ForwardRequest {
-        let waited = millis(now.saturating_duration_since(self.queued_at));
+        let waited_ms = millis(now.saturating_duration_since(self.queued_at));
         for command in &mut self.commands {
-            command.timeout_ms = command.timeout_ms.saturating_sub(waited);
-            command.held_ms = command.held_ms.saturating_add(waited);
+            command.timeout_ms = command.timeout_ms.saturating_sub(waited_ms);
+            command.held_ms = command.held_ms.saturating_add(waited_ms);
         }
         pb::ForwardRequest { commands: self.commands }
     }
@@ -106,9 +106,9 @@ struct SendGate {
 impl SendGate {
     /// Closes the gate permanently. Returns whether any message has reached the transport.
     fn close(&self) -> bool {
-        let passed = self.has_sent.lock();
+        let has_sent = self.has_sent.lock();
         self.closed.send_replace(true);
-        *passed
+        *has_sent
     }
 }
 
@@ -123,12 +123,12 @@ impl Stream for OutgoingMessages {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let message = ready!(self.queue.poll_recv(cx));
-        let mut passed = self.gate.has_sent.lock();
+        let mut has_sent = self.gate.has_sent.lock();
         if *self.gate.closed.borrow() {
             return Poll::Ready(None);
         }
 
-        *passed |= message.is_some();
+        *has_sent |= message.is_some();
         Poll::Ready(message.map(|queued| queued.into_request(Instant::now())))
     }
 }
@@ -179,8 +179,8 @@ async fn run_stream(
         for pb::ForwardedPlace { tag, entry, place } in message.places {
             let entry = entry
                 .ok_or_else(|| PeerCallError::malformed(address, "a log location has no log id"))?;
-            let place = CommandLocation { entry: log_id_from_pb(entry), offset: place as usize };
-            Arc::clone(sink).placed(tag, place);
+            let location = CommandLocation { entry: log_id_from_pb(entry), offset: place as usize };
+            Arc::clone(sink).on_appended(tag, location);
         }
 
         for reply in message.replies {

@@ -25,12 +25,12 @@ const PROBE_COUNT: u32 = 11;
 
 /// The log prefix that a follower has confirmed as durable to the leader of `vote`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct KnownLog {
+pub(super) struct ConfirmedLogPrefix {
     vote: Vote,
-    last: Option<LogId>,
+    last_match: Option<LogId>,
 }
 
-impl KnownLog {
+impl ConfirmedLogPrefix {
     /// Finds out which of the leader's recent entries a follower has, by sending empty appends in
     /// parallel. Failed requests are ignored, because openraft's binary search remains as a
     /// fallback.
@@ -42,23 +42,23 @@ impl KnownLog {
         timeout: Duration,
     ) -> Self {
         let entries = (0..PROBE_COUNT).filter_map(|power| log.id_before_last(1 << power));
-        let confirmed = entries.map(async |entry| {
+        let probes = entries.map(async |entry| {
             let prev_log_id = Some(entry);
             let entries = Vec::new();
             let append = AppendRequest { vote, prev_log_id, entries, leader_commit: None };
             peers.heartbeat(node, address, append_to_pb(&append), timeout).await.ok()?.ok()?
         });
-        Self { vote, last: join_all(confirmed).await.into_iter().flatten().max() }
+        Self { vote, last_match: join_all(probes).await.into_iter().flatten().max() }
     }
 
     /// Returns whether the follower has confirmed any entry.
     pub(super) fn has_match(&self) -> bool {
-        self.last.is_some()
+        self.last_match.is_some()
     }
 
     /// Returns whether the follower is known to have all entries up to the end of `request`.
     pub(super) fn covers(&self, request: &AppendRequest) -> bool {
-        self.has_match() && request.vote == self.vote && last_log_id(request) <= self.last
+        self.has_match() && request.vote == self.vote && last_log_id(request) <= self.last_match
     }
 }
 

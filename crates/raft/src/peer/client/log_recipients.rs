@@ -41,15 +41,16 @@ impl LogRecipients {
     }
 
     /// Waits until the log may be sent to `node`. `address` is only used in the timeout error.
-    pub(crate) async fn wait(
+    pub(crate) async fn wait_until_allowed(
         &self,
         node: NodeId,
         address: &str,
         max_wait: Duration,
     ) -> Result<(), PeerCallError> {
         let mut nodes = self.nodes.subscribe();
-        let admitted = nodes.wait_for(|nodes| nodes.as_ref().is_none_or(|ids| ids.contains(&node)));
-        match timeout(max_wait, admitted).await {
+        let wait_for_node =
+            nodes.wait_for(|nodes| nodes.as_ref().is_none_or(|ids| ids.contains(&node)));
+        match timeout(max_wait, wait_for_node).await {
             Ok(_) => Ok(()),
             Err(_) => Err(PeerCallError::unreachable(address, "its addition is not committed yet")),
         }

@@ -18,7 +18,7 @@ use openraft::raft::{AppendEntriesResponse, SnapshotResponse, StreamAppendError}
 use openraft::{OptionalSend, RaftNetworkV2};
 
 use super::connect::{Lane, PeerCallError};
-use super::known_log::{KnownLog, last_log_id};
+use super::known_log::{ConfirmedLogPrefix, last_log_id};
 use super::replicate::{PIPELINE_QUEUE_CAPACITY, Pipeline, check_size};
 use super::throttle::AppendThrottle;
 use super::{Peers, call_with_timeout, send_snapshot};
@@ -50,7 +50,7 @@ pub struct PeerNetwork {
     peers: Peers,
     target: NodeId,
     /// The peer's address in the log when this client was created.
-    logged_address: String,
+    address_in_log: String,
     lane: Lane,
     /// Whether a failed snapshot transfer has been logged. Only the first failure is logged,
     /// because openraft retries twice a second.
@@ -60,15 +60,15 @@ pub struct PeerNetwork {
     has_reconnected: bool,
     /// The part of this leader's log that the peer is known to have. `None` until the peer is
     /// queried.
-    known_log: Option<KnownLog>,
+    known_log: Option<ConfirmedLogPrefix>,
 }
 
 impl PeerNetwork {
-    pub(crate) fn new(peers: Peers, target: NodeId, logged_address: String, lane: Lane) -> Self {
+    pub(crate) fn new(peers: Peers, target: NodeId, address_in_log: String, lane: Lane) -> Self {
         Self {
             peers,
             target,
-            logged_address,
+            address_in_log,
             lane,
             snapshot_failure_logged: false,
             has_reconnected: false,
@@ -78,7 +78,7 @@ impl PeerNetwork {
 
     /// Returns the peer's current address, which may differ from its address in the Raft log.
     fn address(&self) -> String {
-        self.peers.address(self.target, &self.logged_address)
+        self.peers.address(self.target, &self.address_in_log)
     }
 
     /// Awaits a heartbeat or vote response, and reconnects if the peer is unreachable.
@@ -131,7 +131,7 @@ impl PeerNetwork {
             let address = self.address();
             let peer = (self.target, address.as_str());
             self.known_log =
-                Some(KnownLog::probe(&self.peers, log, peer, first.vote, timeout).await);
+                Some(ConfirmedLogPrefix::probe(&self.peers, log, peer, first.vote, timeout).await);
         }
 
         self.known_log.is_some_and(|known| known.covers(first))
@@ -146,7 +146,10 @@ impl PeerNetwork {
         rpc_timeout: Duration,
     ) -> RpcResult<Pipeline<S>> {
         let address = &self.address();
-        self.peers.recipients().wait(self.target, address, PIPELINE_OPEN_TIMEOUT).await?;
+        self.peers
+            .recipients()
+            .wait_until_allowed(self.target, address, PIPELINE_OPEN_TIMEOUT)
+            .await?;
         let mut client = self.peers.raft_client(self.target, address, self.lane)?;
 
         let (mut requests, body) = mpsc::channel(PIPELINE_QUEUE_CAPACITY);
@@ -171,7 +174,7 @@ impl PeerNetwork {
         }
         if responses.is_err() {
             // If no matching entry is known, query the peer's log again once the peer is reachable.
-            self.known_log = self.known_log.filter(KnownLog::has_match);
+            self.known_log = self.known_log.filter(ConfirmedLogPrefix::has_match);
         }
 
         let responses = responses?;
@@ -196,14 +199,14 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: AppendRequest,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let sent = last_log_id(&rpc);
+        let last_sent_id = last_log_id(&rpc);
         let address = &self.address();
         let request = append_to_pb(&rpc);
         check_size(address, &request)?;
 
         let call = self.peers.heartbeat(self.target, address, request, option.hard_ttl());
         match self.await_response(address, call).await? {
-            Ok(matched) if matched == sent => Ok(AppendEntriesResponse::Success),
+            Ok(matched) if matched == last_sent_id => Ok(AppendEntriesResponse::Success),
             Ok(matched) => Ok(AppendEntriesResponse::PartialSuccess(matched)),
             Err(StreamAppendError::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
             Err(StreamAppendError::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
@@ -261,18 +264,21 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let address = &self.address();
-        let admitted =
-            self.peers.recipients().wait(self.target, address, PIPELINE_OPEN_TIMEOUT).await;
-        admitted.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
+        let admission = self
+            .peers
+            .recipients()
+            .wait_until_allowed(self.target, address, PIPELINE_OPEN_TIMEOUT)
+            .await;
+        admission.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
 
         let send = send_snapshot::send(&self.peers, self.target, address, &vote, &snapshot);
-        let sent = tokio::select! {
+        let result = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
             sent = send => sent,
         };
 
-        sent.map(SnapshotResponse::new).map_err(|error| {
+        result.map(SnapshotResponse::new).map_err(|error| {
             if !std::mem::replace(&mut self.snapshot_failure_logged, true) {
                 tracing::warn!(peer = self.target, %error, "a base file was not installed");
             }

@@ -102,7 +102,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             let request = match Pin::new(input).poll_next(cx) {
                 // An append without entries only announces the commit index, so it can be delayed.
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
-                    self.throttle.record_append(indexes(&request), 0);
+                    self.throttle.record_append(append_indexes(&request), 0);
                     self.notice.delay(append_to_pb(&request));
                     continue;
                 }
@@ -110,7 +110,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                     // This append carries the commit index, which makes a pending notice redundant.
                     self.notice.take();
                     let message = append_to_pb(&request);
-                    self.throttle.record_append(indexes(&request), message.encoded_len());
+                    self.throttle.record_append(append_indexes(&request), message.encoded_len());
                     message
                 }
                 // openraft has no more requests: flush the pending notice.
@@ -142,7 +142,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     }
 
     /// Closes the pipeline, and returns `last`, a rejection or a failure, as its final item.
-    fn end(&mut self, last: AppendOutcome) -> Poll<Option<AppendOutcome>> {
+    fn finish_with(&mut self, last: AppendOutcome) -> Poll<Option<AppendOutcome>> {
         self.is_finished = true;
         self.input = None;
         self.requests = None;
@@ -150,7 +150,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     }
 }
 
-fn indexes(request: &AppendEntriesRequest<TypeConfig>) -> AppendIndexes {
+fn append_indexes(request: &AppendEntriesRequest<TypeConfig>) -> AppendIndexes {
     let [previous, committed] =
         [request.prev_log_id, request.leader_commit].map(|id| id.map_or(0, |id| id.index()));
     AppendIndexes { previous, last: previous + request.entries.len() as u64, committed }
@@ -176,7 +176,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
         }
 
         if let Err(error) = this.send_requests(cx) {
-            return this.end(Err(error.into()));
+            return this.finish_with(Err(error.into()));
         }
 
         // All requests are acknowledged. End now, because waiting for the peer to close the stream
@@ -203,7 +203,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
                 this.throttle.record_ack(matched.map_or(0, |id| id.index()));
                 Poll::Ready(Some(Ok(Ok(matched))))
             }
-            last => this.end(last.map_err(RPCError::from)),
+            last => this.finish_with(last.map_err(RPCError::from)),
         }
     }
 }

@@ -30,7 +30,7 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of the file's bytes in one message.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Bytes read from the disk at once.
-const READ_BYTES: usize = 16 * CHUNK_BYTES;
+const DISK_READ_BYTES: usize = 16 * CHUNK_BYTES;
 /// Capacity of the send queue, in messages.
 const SEND_QUEUE_CAPACITY: usize = 2;
 
@@ -87,7 +87,7 @@ pub(crate) async fn send(
     let file_id = snapshot_name(snapshot, peers.identity.node);
     let begin = snapshot_begin_to_pb(vote, &snapshot.meta, file_id, bytes_total);
     // The queue is empty and open, so this can't fail.
-    let _ = requests.try_send(step(Step::Begin(begin)));
+    let _ = requests.try_send(step_request(Step::Begin(begin)));
 
     let mut client = peers.raft_client(target, address, Lane::Bulk)?;
     let call = client.snapshot(peers.request_to(ReceiverStream::new(body), target));
@@ -97,8 +97,8 @@ pub(crate) async fn send(
     SnapshotSender { address, file, bytes_total, requests: Some(requests), responses }.run().await
 }
 
-fn step(step: Step) -> pb::SnapshotRequest {
-    pb::SnapshotRequest { step: Some(step) }
+fn step_request(step_request: Step) -> pb::SnapshotRequest {
+    pb::SnapshotRequest { step: Some(step_request) }
 }
 
 struct SnapshotSender {
@@ -126,7 +126,7 @@ impl SnapshotSender {
         // The offset of the next chunk. `None` until the peer has reported how many bytes it
         // already has.
         let mut offset = None;
-        let mut received = 0;
+        let mut previous_acked_bytes = 0;
         let mut buffer = Bytes::new();
         let mut stall_deadline = Instant::now() + STALL_TIMEOUT;
 
@@ -150,8 +150,8 @@ impl SnapshotSender {
             let response =
                 response.map_err(|status| PeerCallError::from_status(&self.address, &status))?;
             let Some(response) = response else {
-                let ended = PeerCallError::unreachable(&self.address, "it ended the transfer");
-                return Err(ended.into());
+                let error = PeerCallError::unreachable(&self.address, "it ended the transfer");
+                return Err(error.into());
             };
 
             match response.progress {
@@ -164,10 +164,10 @@ impl SnapshotSender {
                 }
                 Some(Progress::Installing(_)) => stall_deadline = Instant::now() + STALL_TIMEOUT,
                 Some(Progress::ReceivedBytes(acked_bytes)) => {
-                    if acked_bytes > received || offset.is_none() {
+                    if acked_bytes > previous_acked_bytes || offset.is_none() {
                         stall_deadline = Instant::now() + STALL_TIMEOUT;
                     }
-                    received = acked_bytes;
+                    previous_acked_bytes = acked_bytes;
                     // The first report determines where the transfer resumes.
                     offset.get_or_insert(acked_bytes.min(self.bytes_total));
                 }
@@ -183,21 +183,21 @@ impl SnapshotSender {
         if offset >= self.bytes_total {
             // The queue can't be full: the caller has waited for capacity, and there is no other
             // sender.
-            let _ = requests.try_send(step(Step::End(pb::SnapshotEnd {})));
+            let _ = requests.try_send(step_request(Step::End(pb::SnapshotEnd {})));
             self.requests = None;
             return 0;
         }
 
         let data = buffer.split_to(buffer.len().min(CHUNK_BYTES));
         let bytes = data.len() as u64;
-        let _ = requests.try_send(step(Step::Chunk(pb::SnapshotChunk { offset, data })));
+        let _ = requests.try_send(step_request(Step::Chunk(pb::SnapshotChunk { offset, data })));
         bytes
     }
 
     async fn read(&self, offset: u64) -> Result<Bytes, TransferError> {
         let file = self.file.clone();
         let remaining = usize::try_from(self.bytes_total - offset).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; remaining.min(READ_BYTES)];
+        let mut bytes = vec![0; remaining.min(DISK_READ_BYTES)];
 
         let read = worker::run("base-read", move || {
             file.read_exact_at(&mut bytes, offset).map(|()| Bytes::from(bytes))

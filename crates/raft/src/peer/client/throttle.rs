@@ -68,7 +68,7 @@ impl AppendThrottle {
     ) {
         // If an entry was committed that this follower has not acknowledged and that no throttled
         // stream has sent, the other unthrottled streams form a majority without this follower.
-        let is_unneeded =
+        let commits_without_follower =
             committed > self.acked_index.max(self.throttled_index.load(Ordering::Relaxed));
 
         if last > previous {
@@ -82,7 +82,7 @@ impl AppendThrottle {
             {
                 0
             }
-            0 if is_unneeded => CONSECUTIVE_DELAYS_MAX,
+            0 if commits_without_follower => CONSECUTIVE_DELAYS_MAX,
             // Keep throttling as long as entries commit before they are sent to this follower.
             delays_left @ 1.. if committed > previous => delays_left - 1,
             _ => 0,
@@ -101,10 +101,10 @@ impl AppendThrottle {
     /// Records that the follower has acknowledged all entries up to `index`.
     pub(super) fn record_ack(&mut self, index: u64) {
         self.acked_index = self.acked_index.max(index);
-        if let Some((_, sent)) =
-            self.latency_probe.take_if(|(latency_probe, _)| *latency_probe <= index)
+        if let Some((_, sent_at)) =
+            self.latency_probe.take_if(|(measured_index, _)| *measured_index <= index)
         {
-            self.is_near = sent.elapsed() < NEARBY_ROUND_TRIP_MAX;
+            self.is_near = sent_at.elapsed() < NEARBY_ROUND_TRIP_MAX;
         }
     }
 
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     /// Returns a throttle whose follower has acknowledged entry 1 after `latency`.
-    async fn stream(shared: &ThrottledIndex, latency: Duration) -> AppendThrottle {
+    async fn throttle_with_latency(shared: &ThrottledIndex, latency: Duration) -> AppendThrottle {
         let mut stream = AppendThrottle::new(Arc::clone(shared));
         assert!(!is_delayed_after(&mut stream, [0, 1, 0]).await);
         sleep(latency).await;
@@ -150,10 +150,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stream_is_throttled_while_others_commit_without_it() {
+    async fn follower_is_throttled_while_entries_commit_without_it() {
         let shared = ThrottledIndex::default();
-        let mut slow = stream(&shared, APPEND_DELAY).await;
-        let mut fast = stream(&shared, APPEND_DELAY).await;
+        let mut slow = throttle_with_latency(&shared, APPEND_DELAY).await;
+        let mut fast = throttle_with_latency(&shared, APPEND_DELAY).await;
 
         assert!(!is_delayed_after(&mut slow, [1, 2, 1]).await);
         assert!(is_delayed_after(&mut slow, [2, 2, 2]).await);
@@ -170,11 +170,21 @@ mod tests {
     async fn distant_lagging_or_awaited_follower_is_not_throttled() {
         let shared = ThrottledIndex::default();
         assert!(
-            !is_delayed_after(&mut stream(&shared, NEARBY_ROUND_TRIP_MAX).await, [2, 2, 2]).await
+            !is_delayed_after(
+                &mut throttle_with_latency(&shared, NEARBY_ROUND_TRIP_MAX).await,
+                [2, 2, 2]
+            )
+            .await
         );
-        assert!(!is_delayed_after(&mut stream(&shared, APPEND_DELAY).await, [1, 200, 9_000]).await);
+        assert!(
+            !is_delayed_after(
+                &mut throttle_with_latency(&shared, APPEND_DELAY).await,
+                [1, 200, 9_000]
+            )
+            .await
+        );
 
-        let mut stream = stream(&shared, APPEND_DELAY).await;
+        let mut stream = throttle_with_latency(&shared, APPEND_DELAY).await;
         let waiters = FollowerWaiters::default();
         stream.record_append(AppendIndexes { previous: 2, last: 2, committed: 2 }, 0);
         let mut cx = Context::from_waker(Waker::noop());

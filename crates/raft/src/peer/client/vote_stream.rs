@@ -65,9 +65,9 @@ impl VoteStreams {
         &self,
         peers: &Peers,
         node: NodeId,
-        logged: &str,
+        address_in_log: &str,
     ) -> Result<PersistedVote, PeerCallError> {
-        let Some(queries) = self.get_or_open(peers, node, logged)? else {
+        let Some(queries) = self.get_or_open(peers, node, address_in_log)? else {
             return Ok(PersistedVote::Unknown);
         };
 
@@ -78,7 +78,7 @@ impl VoteStreams {
             Ok(vote) => Ok(PersistedVote::Vote(vote)),
             Err(_) if self.is_unsupported(node) => Ok(PersistedVote::Unknown),
             Err(_) => Err(PeerCallError::unreachable(
-                &peers.address(node, logged),
+                &peers.address(node, address_in_log),
                 "the stream to it broke",
             )),
         }
@@ -90,9 +90,9 @@ impl VoteStreams {
         &self,
         peers: &Peers,
         node: NodeId,
-        logged: &str,
+        address_in_log: &str,
     ) -> Result<Option<mpsc::UnboundedSender<VoteSender>>, PeerCallError> {
-        let address = || peers.address(node, logged);
+        let address = || peers.address(node, address_in_log);
         let mut streams = self.0.lock();
         match streams.get(&node) {
             Some(VoteStream::Open { queries, pending }) if !queries.is_closed() => {
@@ -119,14 +119,14 @@ impl VoteStreams {
         let peers = peers.clone();
         let address = address();
         tokio::spawn(async move {
-            let ended = run_stream(&peers, node, &address, queue, &pending).await;
+            let result = run_stream(&peers, node, &address, queue, &pending).await;
             let unsupported =
-                ended.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
-            if let Err(status) = ended {
+                result.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
+            if let Err(status) = result {
                 tracing::debug!(node, %status, "the stream of vote queries broke");
             }
 
-            peers.votes.end(node, &pending, unsupported);
+            peers.votes.remove_stream(node, &pending, unsupported);
             // Fail the pending queries only after the stream's state is updated.
             pending.lock().clear();
         });
@@ -136,12 +136,17 @@ impl VoteStreams {
 
     /// Removes the closed stream that owns `closed_queue`, unless a newer stream has replaced it.
     /// If `unsupported` is set, records instead that the member doesn't support vote queries.
-    fn end(&self, node: NodeId, ended: &Arc<Mutex<VecDeque<VoteSender>>>, unsupported: bool) {
+    fn remove_stream(
+        &self,
+        node: NodeId,
+        closed_queue: &Arc<Mutex<VecDeque<VoteSender>>>,
+        unsupported: bool,
+    ) {
         let mut streams = self.0.lock();
         if unsupported {
             streams.insert(node, VoteStream::Unsupported(Instant::now()));
         } else if let Some(VoteStream::Open { pending, .. }) = streams.get(&node)
-            && Arc::ptr_eq(pending, ended)
+            && Arc::ptr_eq(pending, closed_queue)
         {
             streams.remove(&node);
         }
@@ -162,12 +167,13 @@ async fn run_stream(
 ) -> Result<(), Status> {
     // The transport may keep the request stream after this function returns. Dropping this guard
     // ends that stream.
-    let (_end_guard, ended) = oneshot::channel::<()>();
+    let (_end_guard, end_signal) = oneshot::channel::<()>();
     let senders = Arc::clone(pending);
-    let outgoing = UnboundedReceiverStream::new(queries).take_until(ended).map(move |sender| {
-        senders.lock().push_back(sender);
-        pb::HeldVoteRequest {}
-    });
+    let outgoing =
+        UnboundedReceiverStream::new(queries).take_until(end_signal).map(move |sender| {
+            senders.lock().push_back(sender);
+            pb::HeldVoteRequest {}
+        });
 
     let client = peers.raft_client(node, address, Lane::Liveness);
     let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;

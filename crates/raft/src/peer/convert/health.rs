@@ -31,9 +31,9 @@ pub(crate) fn health_from_pb(cluster: pb::ClusterHealth) -> ClusterHealth {
         troubles.filter_map(|trouble| Some((trouble.node_id, trouble_from_pb(trouble)?)));
 
     // Node id 0 means that no node causes writes to be refused.
-    let refused = cluster.writes_refused_node;
+    let full_disk_node = cluster.writes_refused_node;
     ClusterHealth {
-        writes_refused: (refused != 0).then_some(refused),
+        writes_refused: (full_disk_node != 0).then_some(full_disk_node),
         members: cluster.members,
         troubles: troubles.collect(),
     }

@@ -66,11 +66,11 @@ async fn query_server(server: SocketAddr, name: &str) -> io::Result<Vec<(String,
     let query = encode_query(id, name)?;
 
     // Query over UDP first.
-    let any: IpAddr = match server {
+    let local_ip: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((any, 0)).await?;
+    let socket = UdpSocket::bind((local_ip, 0)).await?;
     socket.connect(server).await?;
     socket.send(&query).await?;
 
@@ -159,7 +159,7 @@ mod tests {
             let server = tcp.local_addr().unwrap();
             let udp = UdpSocket::bind(server).await.unwrap();
 
-            let serving = tokio::spawn(async move {
+            let server_task = tokio::spawn(async move {
                 let mut query = vec![0; 512];
                 let (length, from) = udp.recv_from(&mut query).await.unwrap();
                 udp.send_to(&reply(&query[..length], truncated), from).await.unwrap();
@@ -178,7 +178,7 @@ mod tests {
             let found = look_up(&[unreachable, server], "_peer._tcp.jeton.").await.unwrap();
             let hosts = [("a.jeton", 1), ("b.jeton", 2), ("c.jeton", 3)];
             assert_eq!(found, hosts.map(|(host, port)| (host.to_owned(), port)));
-            serving.await.unwrap();
+            server_task.await.unwrap();
         }
     }
 

@@ -33,21 +33,21 @@ const REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// Buffers the replies for one follower's stream until the transport sends them. The node receives
 /// this sink with each batch of commands.
 #[derive(Default)]
-pub(crate) struct Replies {
-    state: Mutex<State>,
+pub(crate) struct ReplyBuffer {
+    state: Mutex<ReplyBufferState>,
 }
 
 #[derive(Default)]
-struct State {
+struct ReplyBufferState {
     /// The tags of the commands without a reply.
     pending_tags: BTreeSet<u64>,
-    ready: Vec<pb::ForwardedReply>,
-    places: Vec<pb::ForwardedPlace>,
+    unsent_replies: Vec<pb::ForwardedReply>,
+    unsent_locations: Vec<pb::ForwardedPlace>,
     /// Wakes the transport's task when a reply is ready.
     waker: Option<Waker>,
 }
 
-impl State {
+impl ReplyBufferState {
     fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
@@ -57,16 +57,17 @@ impl State {
     /// Takes as many replies as fit into one message, at least one.
     fn take_batch(&mut self) -> Vec<pb::ForwardedReply> {
         let mut bytes = 0;
-        let fit = self.ready.iter().take(REPLIES_PER_MESSAGE_MAX).take_while(|reply| {
-            bytes += reply.encoded_len();
-            bytes <= REPLY_BYTES_MAX
-        });
-        let count = fit.count().max(1).min(self.ready.len());
-        self.ready.drain(..count).collect()
+        let fitting_replies =
+            self.unsent_replies.iter().take(REPLIES_PER_MESSAGE_MAX).take_while(|reply| {
+                bytes += reply.encoded_len();
+                bytes <= REPLY_BYTES_MAX
+            });
+        let count = fitting_replies.count().max(1).min(self.unsent_replies.len());
+        self.unsent_replies.drain(..count).collect()
     }
 }
 
-impl ReplySink for Replies {
+impl ReplySink for ReplyBuffer {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         let reply = result_to_pb(tag, result);
         let mut state = self.state.lock();
@@ -75,7 +76,7 @@ impl ReplySink for Replies {
             return;
         }
 
-        state.ready.push(reply);
+        state.unsent_replies.push(reply);
         state.wake();
     }
 
@@ -85,8 +86,8 @@ impl ReplySink for Replies {
         let mut state = self.state.lock();
         // Omitting a command's log location is safe: the follower then waits for the leader's reply
         // instead of computing the reply itself.
-        if state.places.len() < REPLIES_PER_MESSAGE_MAX {
-            state.places.push(pb::ForwardedPlace { tag, entry, place });
+        if state.unsent_locations.len() < REPLIES_PER_MESSAGE_MAX {
+            state.unsent_locations.push(pb::ForwardedPlace { tag, entry, place });
             state.wake();
         }
     }
@@ -135,7 +136,7 @@ pub(crate) struct ForwardedStream {
     /// The error that ends the stream, once the queued replies are sent.
     error: Option<Status>,
     submit: SubmitCommands,
-    replies: Arc<Replies>,
+    replies: Arc<ReplyBuffer>,
     is_finished: bool,
 }
 
@@ -151,22 +152,22 @@ impl ForwardedStream {
     }
 
     /// Submits the commands of all requests that have arrived so far.
-    fn read(&mut self, cx: &mut Context<'_>) {
+    fn read_requests(&mut self, cx: &mut Context<'_>) {
         while let Some(requests) = &mut self.requests {
             match Pin::new(requests).poll_next(cx) {
                 Poll::Pending => return,
                 Poll::Ready(None) => self.requests = None,
-                Poll::Ready(Some(Err(status))) => self.stop(status),
-                Poll::Ready(Some(Ok(request))) => match self.admit(&request) {
+                Poll::Ready(Some(Err(status))) => self.stop_reading(status),
+                Poll::Ready(Some(Ok(request))) => match self.register_tags(&request) {
                     Ok(()) => (self.submit)(request.commands, self.replies.clone()),
-                    Err(status) => self.stop(status),
+                    Err(status) => self.stop_reading(status),
                 },
             }
         }
     }
 
     /// Registers the tags of a request's commands. Fails if a tag is already in use.
-    fn admit(&self, request: &pb::ForwardRequest) -> Result<(), Status> {
+    fn register_tags(&self, request: &pb::ForwardRequest) -> Result<(), Status> {
         let mut state = self.replies.state.lock();
         for command in &request.commands {
             if !state.pending_tags.insert(command.tag) {
@@ -178,7 +179,7 @@ impl ForwardedStream {
     }
 
     /// Stops reading requests after an invalid message or a transport error.
-    fn stop(&mut self, status: Status) {
+    fn stop_reading(&mut self, status: Status) {
         self.requests = None;
         // No command of that message was submitted, so end the stream without waiting for their
         // replies.
@@ -197,12 +198,12 @@ impl Stream for ForwardedStream {
 
         // Register the waker before reading, so that no concurrent reply is missed.
         this.replies.state.lock().waker = Some(cx.waker().clone());
-        this.read(cx);
+        this.read_requests(cx);
 
         let mut state = this.replies.state.lock();
-        if !state.ready.is_empty() || !state.places.is_empty() {
+        if !state.unsent_replies.is_empty() || !state.unsent_locations.is_empty() {
             let replies = state.take_batch();
-            let places = std::mem::take(&mut state.places);
+            let places = std::mem::take(&mut state.unsent_locations);
             return Poll::Ready(Some(Ok(pb::ForwardResponse { replies, places })));
         }
 
@@ -220,16 +221,16 @@ mod tests {
     use super::*;
 
     fn batch_lengths(sizes: &[usize]) -> Vec<usize> {
-        let replies = Replies::default();
+        let replies = ReplyBuffer::default();
         let mut state = replies.state.lock();
-        state.ready = sizes
+        state.unsent_replies = sizes
             .iter()
             .map(|bytes| ProposeError::Rejected { why: "x".repeat(*bytes).into() })
             .map(|rejected| result_to_pb(1, Err(rejected)))
             .collect();
 
         let mut counts = Vec::new();
-        while !state.ready.is_empty() {
+        while !state.unsent_replies.is_empty() {
             counts.push(state.take_batch().len());
         }
         counts

@@ -37,26 +37,26 @@ pub(crate) trait RaftRpc: Send + Sync + 'static {
 #[tonic::async_trait]
 impl RaftRpc for Raft {
     fn append(&self, requests: AppendRequests) -> AppendResults {
-        self.stream_append(requests).map(|result| result.map_err(stopped)).boxed()
+        self.stream_append(requests).map(|result| result.map_err(to_stopped_error)).boxed()
     }
 
     async fn vote(&self, request: VoteRequest) -> RaftResult<VoteResponse> {
-        Raft::vote(self, request).await.map_err(stopped)
+        Raft::vote(self, request).await.map_err(to_stopped_error)
     }
 
     async fn pre_vote(&self, request: VoteRequest) -> RaftResult<VoteResponse> {
-        Raft::pre_vote(self, request).await.map_err(stopped)
+        Raft::pre_vote(self, request).await.map_err(to_stopped_error)
     }
 
     async fn transfer_leader(&self, request: TransferRequest) -> RaftResult<TransferResponse> {
-        self.handle_transfer_leader(request).await.map_err(stopped)
+        self.handle_transfer_leader(request).await.map_err(to_stopped_error)
     }
 
     async fn install(&self, vote: Vote, file: Snapshot) -> RaftResult<Vote> {
-        Ok(self.install_full_snapshot(vote, file).await.map_err(stopped)?.vote)
+        Ok(self.install_full_snapshot(vote, file).await.map_err(to_stopped_error)?.vote)
     }
 }
 
-fn stopped(error: impl std::fmt::Display) -> ConsensusStopped {
+fn to_stopped_error(error: impl std::fmt::Display) -> ConsensusStopped {
     ConsensusStopped(error.to_string())
 }

@@ -60,14 +60,16 @@ impl TransferStream {
         let request =
             request.map_err(|_| protocol_error("the sender sent nothing for too long"))?;
         let request = request.ok_or_else(|| protocol_error("the transfer was interrupted"))?;
-        let request = request.map_err(ReceiveError::Broken)?;
+        let request = request.map_err(ReceiveError::Interrupted)?;
         request.step.ok_or_else(|| protocol_error("a transfer message without a step"))
     }
 
     /// Reports this node's progress to the sender.
     async fn report(&self, progress: Progress) -> Result<(), ReceiveError> {
         let sent = self.responses.send(Ok(progress_response(progress))).await;
-        sent.map_err(|_| ReceiveError::Broken(Status::cancelled("the sender has disconnected")))
+        sent.map_err(|_| {
+            ReceiveError::Interrupted(Status::cancelled("the sender has disconnected"))
+        })
     }
 
     /// Runs `work`, and sends the sender a keepalive once a second meanwhile.
@@ -97,32 +99,33 @@ pub(crate) async fn receive<H: PeerHandler>(
     raft: Arc<dyn RaftRpc>,
     requests: Streaming<pb::SnapshotRequest>,
     responses: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
-    refused: &mut bool,
+    was_refused: &mut bool,
 ) {
-    let mut sender = TransferStream { requests, responses };
-    let last = match transfer(handler.as_ref(), raft.as_ref(), &mut sender).await {
-        Ok(vote) => {
-            tracing::info!("a base file was received");
-            *refused = false;
-            Ok(progress_response(Progress::Done(vote_to_pb(&vote))))
-        }
-        Err(ReceiveError::Refused(why)) => {
-            // The sender tries again twice a second: log only the first refusal.
-            if !std::mem::replace(refused, true) {
-                tracing::warn!(why, "a base file was refused");
+    let mut stream = TransferStream { requests, responses };
+    let final_response =
+        match receive_and_install(handler.as_ref(), raft.as_ref(), &mut stream).await {
+            Ok(vote) => {
+                tracing::info!("a base file was received");
+                *was_refused = false;
+                Ok(progress_response(Progress::Done(vote_to_pb(&vote))))
             }
-            Ok(progress_response(Progress::Refused(why)))
-        }
-        Err(ReceiveError::Broken(status)) => Err(status),
-    };
+            Err(ReceiveError::Refused(reason)) => {
+                // The sender tries again twice a second: log only the first refusal.
+                if !std::mem::replace(was_refused, true) {
+                    tracing::warn!(why = reason, "a base file was refused");
+                }
+                Ok(progress_response(Progress::Refused(reason)))
+            }
+            Err(ReceiveError::Interrupted(status)) => Err(status),
+        };
 
     // Fails only if the sender is gone.
-    let _ = sender.responses.send(last).await;
+    let _ = stream.responses.send(final_response).await;
 }
 
 enum ReceiveError {
     /// The peer sent an invalid message, or the connection failed. The transfer can be resumed.
-    Broken(Status),
+    Interrupted(Status),
     /// This node rejects the file, or can't store it.
     Refused(String),
 }
@@ -137,49 +140,50 @@ fn progress_response(progress: Progress) -> pb::SnapshotResponse {
     pb::SnapshotResponse { progress: Some(progress) }
 }
 
-async fn transfer<H: PeerHandler>(
+async fn receive_and_install<H: PeerHandler>(
     handler: &H,
     raft: &dyn RaftRpc,
-    sender: &mut TransferStream,
+    stream: &mut TransferStream,
 ) -> Result<Vote, ReceiveError> {
-    let Step::Begin(begin) = sender.next().await? else {
+    let Step::Begin(begin) = stream.next().await? else {
         return Err(protocol_error("the transfer has no Begin message"));
     };
     let (vote, meta, file_id, bytes_total) =
-        snapshot_begin_from_pb(begin).map_err(|error| ReceiveError::Broken(error.into()))?;
+        snapshot_begin_from_pb(begin).map_err(|error| ReceiveError::Interrupted(error.into()))?;
 
     let mut part = PartialFile::open(handler, &file_id, bytes_total).await?;
     let disk = handler.disk();
     let path = part.path.clone();
 
-    let received = async {
-        let collected = part.receive_chunks(sender).await;
+    let reception = async {
+        let receive_result = part.receive_chunks(stream).await;
         // Also write the data that arrived before a disconnect, so that each attempt makes
         // progress.
-        part.write().await?;
-        collected?;
+        part.flush_buffer().await?;
+        receive_result?;
 
         // The fsync of a large file is slow, so it needs keepalives, too.
         let install = async {
-            let received = Snapshot { meta, snapshot: part.complete().await? };
-            handler.verify_snapshot(&received).await.map_err(ReceiveError::Refused)?;
+            let snapshot = Snapshot { meta, snapshot: part.complete().await? };
+            handler.verify_snapshot(&snapshot).await.map_err(ReceiveError::Refused)?;
 
-            let index = received.meta.last_log_id.map_or(0, |last| last.index());
-            let installed = raft.install(vote, received).await;
-            let vote = installed.map_err(|stopped| ReceiveError::Refused(stopped.to_string()))?;
+            let index = snapshot.meta.last_log_id.map_or(0, |last| last.index());
+            let install_result = raft.install(vote, snapshot).await;
+            let vote =
+                install_result.map_err(|stopped| ReceiveError::Refused(stopped.to_string()))?;
             handler.wait_synced(index).await.map_err(ReceiveError::Refused)?;
             Ok(vote)
         };
-        sender.with_keepalive(install).await
+        stream.with_keepalive(install).await
     };
-    let result = received.await;
+    let result = reception.await;
 
     // Keep the partial file only after an interruption, so that the transfer can resume. A refused
     // or outdated file is useless, and an installed file has already been renamed.
-    if !matches!(result, Err(ReceiveError::Broken(_))) {
-        let removed =
+    if !matches!(result, Err(ReceiveError::Interrupted(_))) {
+        let removal =
             worker::run("base-remove", move || remove_if_exists(disk.as_ref(), &path)).await;
-        if let Err(error) = removed.and_then(|result| result) {
+        if let Err(error) = removal.and_then(|result| result) {
             tracing::warn!(%error, "a received base file can't be removed");
         }
     }
@@ -187,7 +191,7 @@ async fn transfer<H: PeerHandler>(
 }
 
 fn protocol_error(reason: &str) -> ReceiveError {
-    ReceiveError::Broken(Status::invalid_argument(reason.to_owned()))
+    ReceiveError::Interrupted(Status::invalid_argument(reason.to_owned()))
 }
 
 /// An incomplete base file.
@@ -217,7 +221,7 @@ impl PartialFile {
         let name = format!("{file_id}{PARTIAL_FILE_SUFFIX}");
         let path = dir.join(&name);
         let opened_path = path.clone();
-        let opened = worker::run("base-open", move || -> io::Result<_> {
+        let open_job = worker::run("base-open", move || -> io::Result<_> {
             let parts =
                 disk.list(&dir)?.into_iter().filter(|other| other.ends_with(PARTIAL_FILE_SUFFIX));
             for other in parts.filter(|other| *other != name) {
@@ -238,40 +242,40 @@ impl PartialFile {
             Ok((file, written))
         });
 
-        let (file, written) = opened.await??;
+        let (file, written) = open_job.await??;
         Ok(Self { file, path, written, buffer: BytesMut::new(), bytes_total })
     }
 
-    fn received(&self) -> u64 {
+    fn received_bytes(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }
 
     /// Receives chunks until the `End` message. Reports progress regularly even if the chunks
     /// arrive slowly, so that the sender doesn't time out.
-    async fn receive_chunks(&mut self, sender: &mut TransferStream) -> Result<(), ReceiveError> {
-        sender.report(Progress::ReceivedBytes(self.written)).await?;
-        let mut reported = Instant::now();
+    async fn receive_chunks(&mut self, stream: &mut TransferStream) -> Result<(), ReceiveError> {
+        stream.report(Progress::ReceivedBytes(self.written)).await?;
+        let mut reported_at = Instant::now();
 
         loop {
-            match sender.next().await? {
+            match stream.next().await? {
                 Step::Begin(_) => return Err(protocol_error("a second Begin message")),
                 Step::Chunk(chunk) => self.append_chunk(chunk)?,
                 Step::End(_) => return Ok(()),
             }
 
-            let full = self.buffer.len() >= WRITE_BUFFER_BYTES;
-            if full {
-                self.write().await?;
+            let is_buffer_full = self.buffer.len() >= WRITE_BUFFER_BYTES;
+            if is_buffer_full {
+                self.flush_buffer().await?;
             }
-            if full || reported.elapsed() >= PROGRESS_REPORT_INTERVAL {
-                sender.report(Progress::ReceivedBytes(self.received())).await?;
-                reported = Instant::now();
+            if is_buffer_full || reported_at.elapsed() >= PROGRESS_REPORT_INTERVAL {
+                stream.report(Progress::ReceivedBytes(self.received_bytes())).await?;
+                reported_at = Instant::now();
             }
         }
     }
 
     fn append_chunk(&mut self, chunk: pb::SnapshotChunk) -> Result<(), ReceiveError> {
-        let expected_offset = self.received();
+        let expected_offset = self.received_bytes();
         if chunk.offset != expected_offset {
             return Err(protocol_error("a chunk that does not follow the one before"));
         }
@@ -282,7 +286,7 @@ impl PartialFile {
         Ok(())
     }
 
-    async fn write(&mut self) -> Result<(), ReceiveError> {
+    async fn flush_buffer(&mut self) -> Result<(), ReceiveError> {
         let bytes: Bytes = self.buffer.split().freeze();
         let file = self.file.clone();
         let offset = self.written;

@@ -49,7 +49,7 @@ async fn pipelined_requests_get_responses_in_order() {
 /// The test mixes empty appends (commit notices) into openraft's search for the matching entry,
 /// because a busy leader sends one before each step, including the first.
 #[tokio::test]
-async fn new_leader_finds_matching_entry_in_one_round_of_probes() {
+async fn new_leader_finds_last_matching_entry_in_one_round_trip() {
     let disk = Arc::new(MemDisk::new());
     let dir = Path::new("/log");
     disk.create_dir_all(dir).unwrap();
@@ -132,11 +132,11 @@ async fn full_log_rejects_entries_but_accepts_heartbeats() {
 async fn dropped_session_consumes_no_further_requests() {
     let fixture = TestServer::running(usize::MAX).await;
     let mut network = network(&fixture).await;
-    let taken = Arc::new(AtomicUsize::new(0));
+    let consumed_count = Arc::new(AtomicUsize::new(0));
     let (sender, receiver) = futures::channel::mpsc::unbounded();
-    let counted = taken.clone();
+    let counter = consumed_count.clone();
     let input = receiver.inspect(move |_: &AppendEntriesRequest<TypeConfig>| {
-        counted.fetch_add(1, Ordering::SeqCst);
+        counter.fetch_add(1, Ordering::SeqCst);
     });
 
     sender.unbounded_send(append(0, 10)).unwrap();
@@ -153,7 +153,7 @@ async fn dropped_session_consumes_no_further_requests() {
 
     drop(responses);
     assert!(sender.is_closed(), "dropping the session must drop its input");
-    assert_eq!(taken.load(Ordering::SeqCst), 1);
+    assert_eq!(consumed_count.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
@@ -230,7 +230,7 @@ async fn a_session_connects_only_when_it_has_something_to_send() {
 
 /// After a network partition, a TCP connection may stay open but deliver nothing for a long time.
 #[tokio::test]
-async fn a_silent_connection_is_replaced() {
+async fn unresponsive_connection_is_replaced() {
     let fixture = TestServer::running(0).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_addr = listener.local_addr().unwrap().to_string();
@@ -273,25 +273,27 @@ async fn heartbeat_vote_and_transfer_responses_round_trip() {
     let mut responses =
         network.stream_append(futures::stream::iter([heartbeat]), rpc_option()).await.unwrap();
     let matched = responses.next().await.unwrap().unwrap().unwrap();
-    assert_eq!(matched, previous(4));
+    assert_eq!(matched, previous_log_id(4));
     assert!(responses.next().await.is_none());
     drop(responses);
 
-    let vote = VoteRequest::new(Vote::new(9, CLIENT), previous(4));
+    let vote = VoteRequest::new(Vote::new(9, CLIENT), previous_log_id(4));
     let granted = network.vote(vote.clone(), rpc_option()).await.unwrap();
     assert!(
-        granted.vote_granted && granted.vote == vote.vote && granted.last_log_id == previous(4)
+        granted.vote_granted
+            && granted.vote == vote.vote
+            && granted.last_log_id == previous_log_id(4)
     );
     let transfer = VoteRequest { leadership_transfer: true, ..vote.clone() };
     assert!(!network.vote(transfer, rpc_option()).await.unwrap().vote_granted);
     let pre = network.pre_vote(vote, rpc_option()).await.unwrap();
     assert!(!pre.vote_granted && pre.last_log_id.is_none());
 
-    let request = TransferLeaderRequest::new(leader_vote(), SERVER, previous(4));
+    let request = TransferLeaderRequest::new(leader_vote(), SERVER, previous_log_id(4));
     let refused = network.transfer_leader(request, rpc_option()).await.unwrap().unwrap_err();
     assert!(matches!(
         refused,
         openraft::raft::TransferLeaderError::LogNotFlushed { expected, actual: None }
-            if expected == previous(4)
+            if expected == previous_log_id(4)
     ));
 }

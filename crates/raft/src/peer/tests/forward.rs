@@ -29,7 +29,7 @@ impl ForwardSink for EventChannel {
     }
 }
 
-fn link(peers: &Peers, member: &Member) -> (ForwardLink, mpsc::UnboundedReceiver<LinkEvent>) {
+fn open_link(peers: &Peers, member: &Member) -> (ForwardLink, mpsc::UnboundedReceiver<LinkEvent>) {
     let (sender, events) = mpsc::unbounded_channel();
     (peers.forward(SERVER, member, Arc::new(EventChannel(sender))), events)
 }
@@ -47,7 +47,7 @@ fn command(tag: u64, bytes: usize) -> Forwarded {
 #[tokio::test]
 async fn commands_arrive_in_order_and_all_outcomes_round_trip() {
     let mut fixture = TestServer::running(0).await;
-    let (link, mut events) = link(&peers(), &fixture.member());
+    let (link, mut events) = open_link(&peers(), &fixture.member());
     link.send(vec![command(1, 10), command(2, 10)]).await.unwrap();
     link.send((3..=7).map(|tag| command(tag, 10)).collect()).await.unwrap();
 
@@ -97,7 +97,7 @@ async fn commands_arrive_in_order_and_all_outcomes_round_trip() {
 #[tokio::test]
 async fn replies_are_delivered_after_link_is_dropped() {
     let mut fixture = TestServer::running(0).await;
-    let (link, mut events) = link(&peers(), &fixture.member());
+    let (link, mut events) = open_link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();
     let (_, _, replies) = fixture.next_batch().await;
 
@@ -115,7 +115,7 @@ async fn replies_are_delivered_after_link_is_dropped() {
 #[tokio::test]
 async fn broken_stream_is_reported_once_and_rejects_new_commands() {
     let mut fixture = TestServer::running(0).await;
-    let (link, mut events) = link(&peers(), &fixture.member());
+    let (link, mut events) = open_link(&peers(), &fixture.member());
 
     link.send(vec![command(1, 10), command(2, 10)]).await.unwrap();
     let (_, _, replies) = fixture.next_batch().await;
@@ -137,7 +137,7 @@ async fn broken_stream_is_reported_once_and_rejects_new_commands() {
 async fn connection_failure_reports_that_nothing_was_sent() {
     let mut fixture = TestServer::running(0).await;
     fixture.stop().await;
-    let (link, mut events) = link(&peers(), &fixture.member());
+    let (link, mut events) = open_link(&peers(), &fixture.member());
     // The link may or may not queue the command before it notices the failure. Either way, nothing
     // is sent.
     let _ = link.send(vec![command(1, 10)]).await;
@@ -151,7 +151,7 @@ async fn connection_failure_reports_that_nothing_was_sent() {
 async fn unanswered_commands_dont_block_the_stream() {
     const COMMANDS: u64 = 24;
     let mut fixture = TestServer::running(0).await;
-    let (link, _events) = link(&peers(), &fixture.member());
+    let (link, _events) = open_link(&peers(), &fixture.member());
     for tag in 0..COMMANDS {
         timeout(TEST_TIMEOUT, link.send(vec![command(tag, 1024 * 1024)])).await.unwrap().unwrap();
         let (_, commands, _) = fixture.next_batch().await;
@@ -162,7 +162,7 @@ async fn unanswered_commands_dont_block_the_stream() {
 #[tokio::test]
 async fn duplicate_tag_breaks_the_stream() {
     let mut fixture = TestServer::running(0).await;
-    let (link, mut events) = link(&peers(), &fixture.member());
+    let (link, mut events) = open_link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();
     link.send(vec![command(1, 10)]).await.unwrap();
 

@@ -25,8 +25,8 @@ async fn collect_rpc_errors(
     record("vote", network.vote(vote.clone(), rpc_option()).await.unwrap_err().to_string());
     record("pre-vote", network.pre_vote(vote, rpc_option()).await.unwrap_err().to_string());
 
-    let beat = network.append_entries(append(0, 1), rpc_option()).await;
-    record("heartbeat", beat.unwrap_err().to_string());
+    let heartbeat = network.append_entries(append(0, 1), rpc_option()).await;
+    record("heartbeat", heartbeat.unwrap_err().to_string());
     let pipeline = network.stream_append(futures::stream::iter([append(0, 1)]), rpc_option()).await;
     record("append", pipeline.err().unwrap().to_string());
 
@@ -39,12 +39,12 @@ async fn collect_rpc_errors(
     let deadline = Instant::now() + TEST_TIMEOUT;
     let index = peers.read_index(target, member, None, deadline).await;
     record("read index", index.unwrap_err().to_string());
-    let report = peers.report(target, member, report(5)).await;
+    let report = peers.send_report(target, member, health_report(5)).await;
     record("report", report.unwrap_err().to_string());
     errors
 }
 
-fn report(wall: u64) -> HealthReport {
+fn health_report(wall: u64) -> HealthReport {
     let digests = vec![(Position(8), StateDigest(9))];
     HealthReport {
         node: CLIENT,
@@ -125,11 +125,11 @@ async fn read_index_and_report_responses_round_trip() {
     assert_eq!((confirmed.index, confirmed.term, confirmed.stamp), (77, 5, UnixMs(1234)));
 
     for (read, expected) in [("a read", "a read"), ("unservable read", "")] {
-        let actual = peers.read(SERVER, &member, read.into(), deadline).await.unwrap();
+        let actual = peers.relay_read(SERVER, &member, read.into(), deadline).await.unwrap();
         assert_eq!(actual, expected);
     }
 
-    let response = peers.report(SERVER, &member, report(5)).await.unwrap();
+    let response = peers.send_report(SERVER, &member, health_report(5)).await.unwrap();
     assert_eq!((response.median, response.clock), (Some(UnixMs(5)), Some(UnixMs(9))));
     assert_eq!(response.known_address.as_deref(), Some("first:1"));
     // The node's id comes from the connection, not from the report.
@@ -138,7 +138,7 @@ async fn read_index_and_report_responses_round_trip() {
     assert_eq!(response.agreed, agreed);
     assert_eq!(response.cluster, Some(full_cluster_health(CLIENT)));
 
-    let error = peers.report(SERVER, &member, report(0)).await.unwrap_err();
+    let error = peers.send_report(SERVER, &member, health_report(0)).await.unwrap_err();
     let CallError::NotLeader(not_leader) = error else { panic!("{error:?}") };
     let (id, leader) = not_leader.leader.unwrap();
     assert_eq!(

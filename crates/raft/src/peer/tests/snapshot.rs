@@ -45,7 +45,7 @@ async fn send(
 }
 
 fn partial_path(snapshot: &Snapshot) -> PathBuf {
-    incoming().join(format!("{}.part", send_snapshot::snapshot_name(snapshot, CLIENT)))
+    incoming_snapshot_dir().join(format!("{}.part", send_snapshot::snapshot_name(snapshot, CLIENT)))
 }
 
 #[tokio::test]
@@ -53,7 +53,7 @@ async fn snapshot_is_received_verified_installed_and_cleaned_up() {
     let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
     let (snapshot, content) = write_base_file(&disk);
-    let stale_file = incoming().join("of-another-transfer.part");
+    let stale_file = incoming_snapshot_dir().join("of-another-transfer.part");
     fixture.handler.disk.create_new(&stale_file).unwrap();
 
     let response = send(&fixture, &disk, &snapshot).await.unwrap();
@@ -63,7 +63,7 @@ async fn snapshot_is_received_verified_installed_and_cleaned_up() {
     let (meta, received) = installed.first().unwrap();
     assert_eq!(*meta, snapshot.meta);
     assert!(*received == content, "the file must arrive as it was sent");
-    assert!(fixture.handler.disk.list(&incoming()).unwrap().is_empty());
+    assert!(fixture.handler.disk.list(&incoming_snapshot_dir()).unwrap().is_empty());
 }
 
 /// openraft ignores a snapshot whose entries are already in its log, but those entries may not be
@@ -191,7 +191,7 @@ async fn failed_fsync_discards_partial_file() {
     let (snapshot, _) = write_base_file(&sender);
     disk.fail_syncs(true);
     send(&fixture, &sender, &snapshot).await.unwrap_err();
-    assert!(disk.list(&incoming()).unwrap().is_empty());
+    assert!(disk.list(&incoming_snapshot_dir()).unwrap().is_empty());
     assert!(fixture.raft.installed.lock().is_empty());
 }
 
@@ -228,7 +228,7 @@ async fn receiver_sends_keepalives_during_fsync() {
 }
 
 #[tokio::test]
-async fn a_file_that_fails_its_verification_is_thrown_away_and_never_installed() {
+async fn snapshot_that_fails_verification_is_deleted_and_not_installed() {
     let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
     let (snapshot, content) = write_base_file(&disk);
@@ -238,7 +238,7 @@ async fn a_file_that_fails_its_verification_is_thrown_away_and_never_installed()
     assert!(matches!(error, StreamingError::Unreachable(_)), "openraft must back off");
     assert!(error.to_string().contains("the digest differs"), "{error}");
     assert!(fixture.raft.installed.lock().is_empty());
-    assert!(fixture.handler.disk.list(&incoming()).unwrap().is_empty());
+    assert!(fixture.handler.disk.list(&incoming_snapshot_dir()).unwrap().is_empty());
 
     // The partial file was removed, so the next transfer starts from the beginning.
     *fixture.handler.verify_result.lock() = Ok(());

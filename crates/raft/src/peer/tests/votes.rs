@@ -31,7 +31,7 @@ async fn each_query_returns_the_current_vote() {
 
 /// A cancelled query stays in the queue, so that no other caller receives its response.
 #[tokio::test]
-async fn cancelled_query_does_not_shift_later_responses() {
+async fn response_to_cancelled_query_is_not_delivered_to_next_query() {
     let fixture = TestServer::starting(0).await;
     let peers = peers();
     let member = fixture.member();

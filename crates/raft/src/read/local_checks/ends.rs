@@ -39,13 +39,17 @@ fn advance_position(known: &watch::Sender<Position>, to: Position) {
 impl LocalChecks {
     /// Returns the position that all local checks must see before `reply` may be sent, or `None` if
     /// there is nothing to [wait](Self::wait) for. The reply must come from this node's own state.
-    pub(crate) fn awaited_by(&self, operation: &Operation, reply: &Reply) -> Option<Position> {
+    pub(crate) fn position_awaited_by(
+        &self,
+        operation: &Operation,
+        reply: &Reply,
+    ) -> Option<Position> {
         self.position_to_await(|is_local| invalidation_position(operation, reply, is_local))
     }
 
     /// Waits until all local checks see `position`. Call this before reporting that there was
     /// nothing left to revoke.
-    pub async fn wait_for_end(&self, position: Position) {
+    pub async fn wait_for_revocation(&self, position: Position) {
         if let Some(position) = self.position_to_await(|_| Some(position)) {
             self.wait(position).await;
         }
@@ -56,18 +60,22 @@ impl LocalChecks {
     /// revocation's position if local checks are affected.
     fn position_to_await(
         &self,
-        end: impl Fn(&dyn Fn(&RecordKind) -> bool) -> Option<Position>,
+        revocation_position: impl Fn(&dyn Fn(&RecordKind) -> bool) -> Option<Position>,
     ) -> Option<Position> {
         let checks = self.replica.progress().checks.borrow();
         let setting = &checks.setting;
-        let for_current_setting =
-            setting.is_on.then(|| end(&|kind| setting.covers(Some(kind)))).flatten();
+        let for_current_setting = setting
+            .is_on
+            .then(|| revocation_position(&|kind| setting.covers(Some(kind))))
+            .flatten();
 
         // If the setting has just changed, other nodes may still use the earlier setting, which may
         // cover any kind. So wait until they have applied the change.
-        let is_new = checks.changed_at.is_some_and(|at| at.elapsed() < propagation_timeout())
-            && !Fault::ForgottenSetting.is_planted();
-        let for_earlier_setting = (is_new && end(&|_| true).is_some()).then_some(setting.changed);
+        let has_just_changed =
+            checks.changed_at.is_some_and(|at| at.elapsed() < propagation_timeout())
+                && !Fault::ForgottenSetting.is_planted();
+        let for_earlier_setting = (has_just_changed && revocation_position(&|_| true).is_some())
+            .then_some(setting.changed);
 
         for_current_setting
             .max(for_earlier_setting)
@@ -87,7 +95,7 @@ impl LocalChecks {
     /// revocations. A query continues if its caller is cancelled, so that the caller's retry
     /// doesn't have to wait from the start.
     pub(crate) async fn run_member_queries(&self) {
-        let mut wanted = self.awaited_position.subscribe();
+        let mut awaited_position = self.awaited_position.subscribe();
         let mut in_flight = FuturesUnordered::new();
         let mut queried = Position(0);
         let mut last_sent = Instant::now();
@@ -98,7 +106,7 @@ impl LocalChecks {
                 if last_sent.elapsed() < delay {
                     sleep_until(last_sent + delay).await;
                 }
-                wanted.wait_for(|wanted| *wanted > queried).await.map(|wanted| *wanted)
+                awaited_position.wait_for(|wanted| *wanted > queried).await.map(|wanted| *wanted)
             };
 
             tokio::select! {
@@ -122,7 +130,7 @@ impl LocalChecks {
         let removed_at = progress.checks.borrow().removed_at;
 
         let others = members.nodes().filter(|(node, _)| **node != self.replica.id());
-        let times = others.map(|(node, member)| async move {
+        let member_waits = others.map(|(node, member)| async move {
             // Without a confirmation, wait for the full timeout: an unreachable member may still
             // serve local checks to its callers.
             if !self.reads.wait_for_member(*node, member, position, deadline).await {
@@ -132,7 +140,7 @@ impl LocalChecks {
         });
 
         // Attribute the wait to the slowest member.
-        if let Some((elapsed, slowest)) = join_all(times).await.into_iter().max() {
+        if let Some((elapsed, slowest)) = join_all(member_waits).await.into_iter().max() {
             let mut waits = self.waits.lock();
             let (count, time) = waits.by_member.entry(slowest).or_default();
             (*count, *time) = (*count + 1, *time + elapsed);

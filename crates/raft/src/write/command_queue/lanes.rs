@@ -103,7 +103,7 @@ impl Lanes {
     /// Adds a command to the size counters, and returns the lane into which the caller must push
     /// it. Creates the lane if necessary.
     fn reserve_lane(&mut self, pending: &mut PendingCommand) -> &mut VecDeque<PendingCommand> {
-        pending.prepaid = Work::NONE;
+        pending.prepaid_work = Work::NONE;
         self.pacer.record_tenant(pending);
         let lane = self.lanes.entry(self.lane_key(pending)).or_insert_with_key(|key| {
             self.round_robin[key.class as usize].push_back(key.clone());
@@ -169,15 +169,15 @@ impl Lanes {
 
     /// Takes commands in priority order up to the given limits, without throttling costly commands.
     pub(super) fn take(&mut self, commands_max: usize, bytes_max: usize) -> Vec<PendingCommand> {
-        let mut taken = BatchBuilder::default();
+        let mut batch = BatchBuilder::default();
         for class in [Class::Urgent, Class::Ordinary, Class::Costly] {
             while let Some(pending) =
-                self.pop_if(class, |next| taken.has_capacity(next, commands_max, bytes_max))
+                self.pop_if(class, |next| batch.has_capacity(next, commands_max, bytes_max))
             {
-                taken.push(pending);
+                batch.push(pending);
             }
         }
-        taken.commands
+        batch.commands
     }
 
     /// Takes a batch to propose, and the costly commands that have waited too long.
@@ -185,7 +185,7 @@ impl Lanes {
         &mut self,
         now: Instant,
         speed: &ApplySpeed,
-        is_crowded: impl FnOnce() -> bool,
+        is_state_backlogged: impl FnOnce() -> bool,
     ) -> (Vec<PendingCommand>, Vec<PendingCommand>) {
         let commands = Vec::with_capacity(self.len.min(BATCH_COMMANDS_MAX));
         let mut batch = BatchBuilder { commands, bytes: 0 };
@@ -218,7 +218,7 @@ impl Lanes {
         let shed = if self.round_robin[Class::Costly as usize].is_empty() {
             Vec::new()
         } else {
-            self.add_costly(&mut batch, now, is_crowded())
+            self.add_costly(&mut batch, now, is_state_backlogged())
         };
         (batch.commands, shed)
     }
@@ -229,27 +229,27 @@ impl Lanes {
         &mut self,
         batch: &mut BatchBuilder,
         now: Instant,
-        is_crowded: bool,
+        is_state_backlogged: bool,
     ) -> Vec<PendingCommand> {
         let mut shed = Vec::new();
         let mut work = Work::NONE;
-        let mut skipped = 0;
+        let mut skipped_lanes = 0;
         let class_index = Class::Costly as usize;
 
         while let Some(next) = self.peek(Class::Costly) {
             let must_wait = work >= Work::STEP
                 || self.pacer.is_throttled(next, now)
-                || is_crowded && !is_urgent(&next.command);
+                || is_state_backlogged && !is_urgent(&next.command);
             if must_wait {
                 if let Some(late) = self.pop_if(Class::Costly, |next| should_shed(next, now)) {
                     shed.push(late);
-                    skipped = 0;
+                    skipped_lanes = 0;
                     continue;
                 }
 
                 // Try the next lane. Stop once all lanes have been skipped in a row.
-                skipped += 1;
-                if skipped >= self.round_robin[class_index].len() {
+                skipped_lanes += 1;
+                if skipped_lanes >= self.round_robin[class_index].len() {
                     break;
                 }
                 self.round_robin[class_index].rotate_left(1);
@@ -263,8 +263,8 @@ impl Lanes {
             let Some(mut pending) = self.pop_if(Class::Costly, fits) else { break };
 
             self.pacer.prepay(&mut pending, now);
-            work += pending.prepaid.max(Work::rows(1));
-            skipped = 0;
+            work += pending.prepaid_work.max(Work::rows(1));
+            skipped_lanes = 0;
             batch.push(pending);
         }
         shed

@@ -27,16 +27,21 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
 
     let changes_roles =
         existing.as_ref().is_none_or(|stored| stored.identity.grants != requested.grants);
-    let keys = existing.map(|stored| stored.identity.keys).unwrap_or_default();
+    let existing_keys = existing.map(|stored| stored.identity.keys).unwrap_or_default();
     let identity = Identity {
-        keys: merge_api_keys(&call.services.node, "identity.keys", &keys, &requested.keys)?,
+        keys: merge_api_keys(
+            &call.services.node,
+            "identity.keys",
+            &existing_keys,
+            &requested.keys,
+        )?,
         certificates: requested.certificates,
         grants: requested.grants,
     };
 
     let set =
         SetIdentity { name: requested.name.clone(), identity: Some(identity.clone()), version };
-    let set = Operation::SetIdentity(Box::new(set));
+    let operation = Operation::SetIdentity(Box::new(set));
 
     let mut streams = Vec::new();
     if changes_roles {
@@ -44,7 +49,7 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
         // pass keeps the new roles from reactivating streams that it could no longer access.
         streams = release_identity_streams(&call, &requested.name).await?;
     }
-    let version = call.change(set).await?;
+    let version = call.change(operation).await?;
     if changes_roles {
         streams.extend(release_identity_streams(&call, &requested.name).await?);
     }

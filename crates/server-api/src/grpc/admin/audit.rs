@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 use crate::grpc::method_table::{Call, MethodResult, MethodTable, ResponseStream};
 
 /// Maximum number of lines that one call may verify.
-const LINES_MAX: usize = 4_096;
+const VERIFIED_LINES_MAX: usize = 4_096;
 /// Bytes of the audit log that are read for each response message.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum number of response messages buffered for the transport.
@@ -40,8 +40,8 @@ async fn check_audit_lines(
     call: Call<pb::CheckAuditLinesRequest>,
 ) -> MethodResult<pb::CheckAuditLinesResponse> {
     let lines = &call.request.lines;
-    if lines.len() > LINES_MAX {
-        let problem = format!("has {} entries: the limit is {LINES_MAX}", lines.len());
+    if lines.len() > VERIFIED_LINES_MAX {
+        let problem = format!("has {} entries: the limit is {VERIFIED_LINES_MAX}", lines.len());
         return Err(Violation::new("lines", problem).into());
     }
 
@@ -105,18 +105,18 @@ fn send_log(
     for file in open_log_files(log)? {
         let mut offset = 0;
         // Any non-zero value starts the loop.
-        let mut read = 1;
+        let mut bytes_read = 1;
         let mut buffer = Vec::new();
-        while read > 0 {
+        while bytes_read > 0 {
             let mut data = vec![0; CHUNK_BYTES];
-            read = file.read_at(&mut data, offset)?;
-            offset += read as u64;
-            buffer.extend_from_slice(&data[..read]);
+            bytes_read = file.read_at(&mut data, offset)?;
+            offset += bytes_read as u64;
+            buffer.extend_from_slice(&data[..bytes_read]);
 
             // Send only complete lines, except at the end of the file.
             let complete_len = match buffer.iter().rposition(|byte| *byte == b'\n') {
-                Some(end) if read > 0 => end + 1,
-                None if read > 0 => 0,
+                Some(end) if bytes_read > 0 => end + 1,
+                None if bytes_read > 0 => 0,
                 _ => buffer.len(),
             };
             let data = decrypt_lines(&buffer[..complete_len], key);
@@ -141,7 +141,7 @@ async fn read_audit_log(
     };
 
     let (sender, receiver) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);
-    let started = background::thread("jeton-audit-read", move || {
+    let spawn_result = background::thread("jeton-audit-read", move || {
         if let Err(error) = send_log(&file, &key, &sender) {
             let message = format!("the audit log can't be read: {error}");
             let failure = Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message);
@@ -149,7 +149,7 @@ async fn read_audit_log(
             let _ = sender.blocking_send(Err(failure.into()));
         }
     });
-    started.map_err(|error| Failure::from(&Status::unavailable(error.to_string())))?;
+    spawn_result.map_err(|error| Failure::from(&Status::unavailable(error.to_string())))?;
 
     Ok(ReceiverStream::new(receiver).boxed())
 }

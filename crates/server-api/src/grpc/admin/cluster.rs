@@ -132,12 +132,12 @@ async fn add_member(call: Call<pb::AddMemberRequest>) -> MethodResult<pb::AddMem
 
     let member = Member { peer_addr: call.request.peer_address.clone(), ..Member::default() };
     let node = &call.services.node;
-    let added = if call.request.voter {
+    let add_result = if call.request.voter {
         node.add_voter(member, call.deadline).await
     } else {
         node.add_learner(member, call.deadline).await
     };
-    let node_id = added.map_err(from_members_error)?;
+    let node_id = add_result.map_err(from_members_error)?;
 
     if call.request.voter {
         promote_when_caught_up(&call, node_id).await?;
@@ -250,31 +250,31 @@ fn promotion_failure(node: u64, error: MembersError) -> Failure {
     failure
 }
 
-fn problem_to_pb(reported: &Problem) -> pb::Problem {
-    let severity = match reported.severity() {
+fn problem_to_pb(problem: &Problem) -> pb::Problem {
+    let severity = match problem.severity() {
         Severity::Warning => pb::Severity::Warning,
         Severity::Critical => pb::Severity::Critical,
     };
     pb::Problem {
         severity: severity.into(),
-        kind: reported.kind().to_owned(),
-        what: reported.to_string(),
-        advice: reported.advice(),
-        node_id: reported.node().unwrap_or(0),
+        kind: problem.kind().to_owned(),
+        what: problem.to_string(),
+        advice: problem.advice(),
+        node_id: problem.node().unwrap_or(0),
     }
 }
 
 /// Builds this node's member report, which any node can display in `cluster status`.
 pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
     let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-    let backup = services.metrics.backup_ms.load(Ordering::Relaxed);
+    let last_backup_ms = services.metrics.backup_ms.load(Ordering::Relaxed);
     pb::MemberReport {
         up_ms: Some(status.uptime.as_millis() as u64),
         cpu_ms: Some(cpu.as_millis() as u64),
         encrypted: Some(status.encrypted),
         files_to_replace: Some(status.files_to_replace as u64),
         disk_free_bytes: status.disk_free,
-        backup_at_unix_ms: Some(backup).filter(|at| *at > 0),
+        backup_at_unix_ms: Some(last_backup_ms).filter(|at| *at > 0),
     }
 }
 

@@ -43,12 +43,12 @@ pub(super) fn to_pb(kinds: &[RecordKind]) -> pb::LocalChecks {
 /// disabled.
 pub fn report(status: &Status) -> pb::MemberChecks {
     let checks = Some(&status.local_checks).filter(|checks| checks.setting.is_on);
-    let awaited = checks.and_then(|checks| checks.waits.latest);
+    let latest_wait = checks.and_then(|checks| checks.waits.latest);
     pb::MemberChecks {
         checks_local: checks.map(|checks| checks.answered_locally),
         checks_by_round: checks.map(|checks| checks.answered_by_round),
-        awaited_node_id: awaited.map(|(node, _)| node),
-        awaited_ms: awaited.map(|(_, elapsed)| elapsed.as_millis() as u64),
+        awaited_node_id: latest_wait.map(|(node, _)| node),
+        awaited_ms: latest_wait.map(|(_, elapsed)| elapsed.as_millis() as u64),
     }
 }
 
@@ -65,10 +65,10 @@ fn requested_kinds(
         };
     }
 
-    if let Some(other) =
+    if let Some(unknown_kind) =
         except_record_kinds.iter().find(|kind| !ADAPTER_RECORD_KINDS.contains(&kind.as_str()))
     {
-        let problem = format!("{other:?} is not one of {}", ADAPTER_RECORD_KINDS.join(", "));
+        let problem = format!("{unknown_kind:?} is not one of {}", ADAPTER_RECORD_KINDS.join(", "));
         return Err(Violation::new("except_record_kinds", problem));
     }
 

@@ -61,27 +61,27 @@ async fn release_matching<Q: UnaryRequest>(
     let mut released = Vec::new();
     let mut cursor = None;
     loop {
-        let (to_release, last) = read_state(node, |rows, _| {
+        let (to_release, next_cursor) = read_state(node, |rows, _| {
             let page = stream::page(rows, cursor.as_ref(), SCAN_BATCH_ROWS)?;
             let mut to_release = Vec::new();
             // Only a full page can be followed by another one.
-            let last = page.get(SCAN_BATCH_ROWS - 1).map(|(name, _)| name.clone());
+            let next_cursor = page.get(SCAN_BATCH_ROWS - 1).map(|(name, _)| name.clone());
             for entry in page {
                 if should_release(rows, &entry)? {
                     to_release.push(entry);
                 }
             }
-            Ok((to_release, last))
+            Ok((to_release, next_cursor))
         })?;
 
         released.extend(
             try_join_all(to_release.into_iter().map(|entry| release_stream(call, entry))).await?,
         );
 
-        if last.is_none() {
+        if next_cursor.is_none() {
             return Ok(released);
         }
-        cursor = last;
+        cursor = next_cursor;
         tokio::task::yield_now().await;
     }
 }

@@ -92,7 +92,7 @@ async fn get_tenant(call: Call<pb::GetTenantRequest>) -> MethodResult<pb::GetTen
 
 async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::ListTenantsResponse> {
     let size = decode::page_size(call.request.page_size)? as usize;
-    let after = match call.request.page_token.as_str() {
+    let cursor = match call.request.page_token.as_str() {
         "" => None,
         token => Some(TenantId::new(token).map_err(|_| {
             Violation::new("page_token", "is invalid: send the last page's next_page_token")
@@ -100,11 +100,12 @@ async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::Li
     };
 
     // Read one extra tenant to find out whether there is a next page.
-    let mut views = call.read_rows(|rows, _| read::tenants(rows, after.as_ref(), size + 1)).await?;
-    let more = views.len() > size;
+    let mut views =
+        call.read_rows(|rows, _| read::tenants(rows, cursor.as_ref(), size + 1)).await?;
+    let has_more = views.len() > size;
     views.truncate(size);
     let next_page_token = match views.last() {
-        Some(last) if more => last.tenant.as_str().to_owned(),
+        Some(last) if has_more => last.tenant.as_str().to_owned(),
         _ => String::new(),
     };
 
@@ -124,20 +125,21 @@ async fn delete_tenant(
     if !call.request.forever {
         return Err(Violation::new("forever", "must be true: a deletion can't be undone").into());
     }
-    check_redis_apps(&call, &step.tenant).await?;
+    check_redis_clients_keep_tenant(&call, &step.tenant).await?;
 
     // Remove rows step by step. If time runs out, `more` asks the caller to call again.
-    let started = Instant::now();
+    let started_at = Instant::now();
     let mut removed = 0;
     loop {
-        let step = Operation::DeleteTenant(step.clone());
-        let done = call.permit.execute_operation(&call.services.node, step, call.deadline).await?;
+        let operation = Operation::DeleteTenant(step.clone());
+        let done =
+            call.permit.execute_operation(&call.services.node, operation, call.deadline).await?;
         let Done::Swept { reclaimed, more, .. } = done else {
             return Err(reply::internal_error("the reply does not fit the request"));
         };
 
         removed += u64::from(reclaimed);
-        if !more || started.elapsed() >= DELETION_TIME_SLICE {
+        if !more || started_at.elapsed() >= DELETION_TIME_SLICE {
             return Ok(pb::DeleteTenantResponse { removed, more });
         }
     }
@@ -146,7 +148,7 @@ async fn delete_tenant(
 /// Refuses to delete the tenant `default` if Redis clients could then silently switch to another
 /// tenant. A Redis client that names no tenant uses `default`, and falls back to its identity's
 /// only tenant.
-async fn check_redis_apps(
+async fn check_redis_clients_keep_tenant(
     call: &Call<impl UnaryRequest>,
     deleted: &TenantId,
 ) -> Result<(), Failure> {

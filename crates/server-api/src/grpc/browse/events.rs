@@ -22,32 +22,35 @@ pub(super) async fn list_events(
     call: Call<pb::ListEventsRequest>,
 ) -> MethodResult<pb::ListEventsResponse> {
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
-    let id = &reader.tenant;
-    let page = &call.request.page_token;
+    let tenant = &reader.tenant;
+    let page_token = &call.request.page_token;
 
-    let (found, next_page_token) = match call.request.kind() {
-        EventKind::Theft => return list_thefts(&reader, page).await,
+    let (endings, next_page_token) = match call.request.kind() {
+        EventKind::Theft => return list_thefts(&reader, page_token).await,
         EventKind::Revocation => {
-            let mut scan = NewestEndings::new(id, reader.page_cursor(page)?);
-            reader.fill_page(|rows| scan.step(rows, reader.now, id)).await?
+            let mut scan = NewestEndings::new(tenant, reader.page_cursor(page_token)?);
+            reader.fill_page(|rows| scan.step(rows, reader.now, tenant)).await?
         }
         EventKind::Suspension => {
-            let cursor = hex::decode(page).ok_or_else(invalid_page_token)?;
-            let found =
-                reader.read_step(|rows, _| browse::suspensions(rows, id, &cursor, PAGE_ITEMS));
-            let (found, next) = found.await?;
-            (found, hex::encode(&next.unwrap_or_default()))
+            let cursor = hex::decode(page_token).ok_or_else(invalid_page_token)?;
+            let query =
+                reader.read_step(|rows, _| browse::suspensions(rows, tenant, &cursor, PAGE_ITEMS));
+            let (suspensions, next) = query.await?;
+            (suspensions, hex::encode(&next.unwrap_or_default()))
         }
         _ => return Err(Violation::new("kind", "must be theft, revocation or suspension").into()),
     };
 
-    let events = found.into_iter().map(summarize_ending).collect();
+    let events = endings.into_iter().map(summarize_ending).collect();
     Ok(pb::ListEventsResponse { events, next_page_token, ..Default::default() })
 }
 
 /// Lists one page of a tenant's thefts, newest first, from the members' histories of logins.
-async fn list_thefts(reader: &TenantReader, page: &str) -> MethodResult<pb::ListEventsResponse> {
-    let before = reader.page_cursor(page)?.0;
+async fn list_thefts(
+    reader: &TenantReader,
+    page_token: &str,
+) -> MethodResult<pb::ListEventsResponse> {
+    let before_position = reader.page_cursor(page_token)?.0;
     let history =
         login_history::query_all_members(&reader.services, &reader.tenant, None, reader.deadline)
             .await;
@@ -62,7 +65,7 @@ async fn list_thefts(reader: &TenantReader, page: &str) -> MethodResult<pb::List
         list.gap = "There are too many thefts to list the older ones.".into();
     }
 
-    for event in history.events.iter().rev().filter(|event| event.position < before) {
+    for event in history.events.iter().rev().filter(|event| event.position < before_position) {
         // End a full page only between two positions, because the page token is a position.
         if let Some(last) =
             list.events.get(PAGE_ITEMS - 1).filter(|summary| summary.position > event.position)
@@ -87,10 +90,10 @@ async fn with_owner(
     let Ok(family) = FamilyId::from_slice(&event.family_id) else { return Ok(theft) };
 
     let now = reader.now;
-    let id = &reader.tenant;
+    let tenant = &reader.tenant;
     Ok(
         match reader
-            .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, id, family)))
+            .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, tenant, family)))
             .await?
         {
             // A login that was created after the theft only reuses the family's id.

@@ -42,12 +42,12 @@ pub(super) async fn find_subjects(
         lower,
     ];
 
-    let mut found = Vec::new();
+    let mut matches = Vec::new();
     for spelling in BTreeSet::from(spellings) {
         for mut search in NameSearch::for_subjects(&reader.tenant, &spelling) {
-            let limit = found.len() + SUBJECTS_MAX + 1;
-            while !search.is_done() && found.len() < limit {
-                found.extend(reader.read_step(|rows, _| Ok(search.next_subject(rows)?)).await?);
+            let limit = matches.len() + SUBJECTS_MAX + 1;
+            while !search.is_done() && matches.len() < limit {
+                matches.extend(reader.read_step(|rows, _| Ok(search.next_subject(rows)?)).await?);
             }
         }
 
@@ -56,15 +56,15 @@ pub(super) async fn find_subjects(
         for store in [WebSessionStore::Records, WebSessionStore::Redis] {
             let page = list_web_sessions(&reader, &exact_subject, store, "").await?;
             let has_any = !page.items.is_empty() || !page.next_page_token.is_empty();
-            found.extend(has_any.then(|| exact_subject.clone()));
+            matches.extend(has_any.then(|| exact_subject.clone()));
         }
     }
 
     // Remove duplicates, and put the shortest names first.
-    let found: BTreeSet<_> =
-        found.iter().map(|subject| (subject.as_str().len(), subject.to_string())).collect();
-    let more = found.len() > SUBJECTS_MAX;
-    let subjects = found.into_iter().take(SUBJECTS_MAX).map(|(_, name)| name).collect();
+    let sorted_matches: BTreeSet<_> =
+        matches.iter().map(|subject| (subject.as_str().len(), subject.to_string())).collect();
+    let more = sorted_matches.len() > SUBJECTS_MAX;
+    let subjects = sorted_matches.into_iter().take(SUBJECTS_MAX).map(|(_, name)| name).collect();
     Ok(pb::FindSubjectsResponse { subjects, more })
 }
 
@@ -73,77 +73,83 @@ pub(super) async fn list_logins(
 ) -> MethodResult<pb::ListLoginsResponse> {
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let subject = parse_subject(&call.request.subject);
-    let page = &call.request.page_token;
+    let page_token = &call.request.page_token;
 
     match call.request.kind() {
         LoginKind::Family if call.request.subject.is_empty() => {
-            let (clients, gap) = clients(&reader).await?;
-            let scan =
-                NewestLogins::for_clients(&reader.tenant, &clients, reader.page_cursor(page)?);
+            let (clients, gap) = select_clients(&reader).await?;
+            let scan = NewestLogins::for_clients(
+                &reader.tenant,
+                &clients,
+                reader.page_cursor(page_token)?,
+            );
             Ok(pb::ListLoginsResponse { gap, ..list_families(&reader, scan).await? })
         }
         LoginKind::Family => {
-            let scan =
-                NewestLogins::for_subject(&reader.tenant, &subject?, reader.page_cursor(page)?);
+            let scan = NewestLogins::for_subject(
+                &reader.tenant,
+                &subject?,
+                reader.page_cursor(page_token)?,
+            );
             list_families(&reader, scan).await
         }
-        LoginKind::Session => list_sessions(&reader, &subject?, page).await,
+        LoginKind::Session => list_sessions(&reader, &subject?, page_token).await,
         LoginKind::Record => {
-            list_web_sessions(&reader, &subject?, WebSessionStore::Records, page).await
+            list_web_sessions(&reader, &subject?, WebSessionStore::Records, page_token).await
         }
         LoginKind::RedisKey => {
-            list_web_sessions(&reader, &subject?, WebSessionStore::Redis, page).await
+            list_web_sessions(&reader, &subject?, WebSessionStore::Redis, page_token).await
         }
         LoginKind::Unspecified => Err(Violation::new("kind", "is missing or unknown").into()),
     }
 }
 
 /// Returns the clients whose logins are listed, and a notice if some clients are omitted.
-async fn clients(reader: &TenantReader) -> Result<(Vec<ClientId>, String), Failure> {
-    let all =
+async fn select_clients(reader: &TenantReader) -> Result<(Vec<ClientId>, String), Failure> {
+    let query =
         reader.read_step(|rows, _| Ok(browse::clients(rows, &reader.tenant, CLIENTS_MAX + 1)?));
-    let all = all.await?;
-    if all.len() <= CLIENTS_MAX {
-        return Ok((all, String::new()));
+    let all_clients = query.await?;
+    if all_clients.len() <= CLIENTS_MAX {
+        return Ok((all_clients, String::new()));
     }
 
-    let counted = reader.services.metrics.logins.for_tenant(&reader.tenant);
-    let largest =
-        counted.map_or(all, |counts| counts.clients.into_iter().map(|counts| counts.0).collect());
-    Ok((largest, format!("This list has only the logins of the {CLIENTS_MAX} most used apps.")))
+    let login_counts = reader.services.metrics.logins.for_tenant(&reader.tenant);
+    let most_used = login_counts
+        .map_or(all_clients, |counts| counts.clients.into_iter().map(|counts| counts.0).collect());
+    Ok((most_used, format!("This list has only the logins of the {CLIENTS_MAX} most used apps.")))
 }
 
 async fn list_families(
     reader: &TenantReader,
     mut scan: NewestLogins,
 ) -> MethodResult<pb::ListLoginsResponse> {
-    let page = reader.fill_page(|rows| {
-        let (found, cursor) = scan.step(rows, reader.now, &reader.tenant)?;
+    let query = reader.fill_page(|rows| {
+        let (families, cursor) = scan.step(rows, reader.now, &reader.tenant)?;
         Ok((
-            found
+            families
                 .iter()
                 .map(|family| reader.summarize_family(rows, family))
                 .collect::<Result<_, _>>()?,
             cursor,
         ))
     });
-    let (items, next_page_token) = page.await?;
+    let (items, next_page_token) = query.await?;
     Ok(pb::ListLoginsResponse { items, next_page_token, gap: String::new() })
 }
 
 async fn list_sessions(
     reader: &TenantReader,
     subject: &SubjectId,
-    page: &str,
+    page_token: &str,
 ) -> MethodResult<pb::ListLoginsResponse> {
-    let after = (!page.is_empty()).then(|| SessionId::new(page)).transpose();
+    let after = (!page_token.is_empty()).then(|| SessionId::new(page_token)).transpose();
     let after = after.map_err(|_| invalid_page_token())?;
 
-    let page = reader.read_step(|rows, _| {
+    let query = reader.read_step(|rows, _| {
         let now = reader.now;
-        let id = &reader.tenant;
+        let tenant = &reader.tenant;
         let limit = PAGE_ITEMS as u32;
-        let page = read::sessions(rows, now, id, subject, after.as_ref(), limit, true)?;
+        let page = read::sessions(rows, now, tenant, subject, after.as_ref(), limit, true)?;
         let items = page
             .rows
             .iter()
@@ -155,16 +161,16 @@ async fn list_sessions(
             gap: String::new(),
         })
     });
-    page.await
+    query.await
 }
 
 async fn list_web_sessions(
     reader: &TenantReader,
     subject: &SubjectId,
     store: WebSessionStore,
-    page: &str,
+    page_token: &str,
 ) -> MethodResult<pb::ListLoginsResponse> {
-    let mut skipped = parse_page(page)?.unwrap_or(0);
+    let mut skipped = parse_page(page_token)?.unwrap_or(0);
     let mut list = pb::ListLoginsResponse::default();
     while list.items.len() < PAGE_ITEMS {
         if skipped >= WEB_SESSIONS_MAX {
@@ -173,16 +179,16 @@ async fn list_web_sessions(
             return Ok(list);
         }
 
-        let more = reader.read_step(|rows, _| {
+        let query = reader.read_step(|rows, _| {
             let owner = (&reader.tenant, subject);
             let range = (skipped, PAGE_ITEMS);
-            let (found, more) = browse::web_sessions(rows, reader.now, owner, store, range)?;
-            for session in found {
+            let (sessions, more) = browse::web_sessions(rows, reader.now, owner, store, range)?;
+            for session in sessions {
                 list.items.push(reader.summarize_web_session(rows, subject.as_str(), session)?);
             }
             Ok(more)
         });
-        if !more.await? {
+        if !query.await? {
             return Ok(list);
         }
         skipped += PAGE_ITEMS;
@@ -193,19 +199,21 @@ async fn list_web_sessions(
 pub(super) async fn list_locks(
     call: Call<pb::ListLocksRequest>,
 ) -> MethodResult<pb::ListLocksResponse> {
-    let page = &call.request.page_token;
-    let after = (!page.is_empty()).then(|| LockName::new(page)).transpose();
+    let page_token = &call.request.page_token;
+    let after = (!page_token.is_empty()).then(|| LockName::new(page_token)).transpose();
     let after = after.map_err(|_| invalid_page_token())?;
 
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
-    let id = &reader.tenant;
+    let tenant = &reader.tenant;
     // Read one extra lock to find out whether there is a next page.
     let limit = LOCKS_MAX + 1;
-    let found =
-        reader.read_step(|rows, meta| browse::locks(rows, meta, id, after.as_ref(), limit)).await?;
+    let lock_rows = reader
+        .read_step(|rows, meta| browse::locks(rows, meta, tenant, after.as_ref(), limit))
+        .await?;
 
-    let next_page_token = string_or_empty(found.get(LOCKS_MAX).map(|_| &found[LOCKS_MAX - 1].0));
-    let locks = found.into_iter().take(LOCKS_MAX).map(|(name, view)| pb::LockSummary {
+    let next_page_token =
+        string_or_empty(lock_rows.get(LOCKS_MAX).map(|_| &lock_rows[LOCKS_MAX - 1].0));
+    let locks = lock_rows.into_iter().take(LOCKS_MAX).map(|(name, view)| pb::LockSummary {
         lock: name.to_string(),
         holder: string_or_empty(view.held.as_ref().map(|lease| &lease.holder)),
         fence: view.held.as_ref().map_or(0, |lease| lease.fence.0),

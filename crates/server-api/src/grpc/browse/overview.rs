@@ -68,18 +68,18 @@ pub(super) async fn get_overview(
     let now = services.metrics.traffic.now();
 
     let mut merged = local_overview(services);
-    let others = relay::call_other_members(&services.node, &call.request, deadline).await;
-    for part in others.into_iter().filter_map(|(_, part)| part) {
-        merged.members.extend(part.members);
-        merged.samples.extend(part.samples);
-        merged.backup_at_unix_ms = merged.backup_at_unix_ms.max(part.backup_at_unix_ms);
+    let member_responses = relay::call_other_members(&services.node, &call.request, deadline).await;
+    for overview in member_responses.into_iter().filter_map(|(_, overview)| overview) {
+        merged.members.extend(overview.members);
+        merged.samples.extend(overview.samples);
+        merged.backup_at_unix_ms = merged.backup_at_unix_ms.max(overview.backup_at_unix_ms);
     }
 
     let status = services.status();
     let members =
         status.members.iter().map(|member| member_state(&status, member, &merged.members));
     let members: Vec<_> = members.collect();
-    let (severity, summary) = health(&status, &members);
+    let (severity, summary) = summarize_health(&status, &members);
     let counts = services.metrics.logins.newest();
     Ok(pb::GetOverviewResponse {
         severity: severity.into(),
@@ -146,7 +146,7 @@ fn member_state(
 }
 
 /// Returns the cluster's overall severity, and a sentence that describes its health.
-fn health(status: &Status, members: &[pb::MemberState]) -> (pb::Severity, &'static str) {
+fn summarize_health(status: &Status, members: &[pb::MemberState]) -> (pb::Severity, &'static str) {
     use pb::Severity::{Critical, Unspecified, Warning};
     let has_problem = |predicate: fn(&Problem) -> bool| status.problems.iter().any(predicate);
     let none_serves = !members.iter().any(|state| state.counted && state.severity() != Critical);

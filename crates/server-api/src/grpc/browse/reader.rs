@@ -42,10 +42,11 @@ impl TenantReader {
         let tenant = check::tenant(tenant)?;
         let now = catch_up(&services.node, call.deadline).await?;
 
-        let known = read_state(&services.node, |rows, meta| {
+        let position_if_exists = read_state(&services.node, |rows, meta| {
             Ok(read::tenant(rows, &tenant)?.map(|_| meta.position))
         })?;
-        let position = known.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
+        let position =
+            position_if_exists.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
 
         let caller = services.admission.requester(&call.caller).caller_id();
         Ok(Self { services, tenant, now, deadline: call.deadline, position, caller })
@@ -67,9 +68,9 @@ impl TenantReader {
         }
 
         let _permit = reads.acquire(self.deadline).await?;
-        let found =
+        let result =
             reads.read_rows(Work::COMMAND, query).map_err(|error| state_unreadable(&error))?;
-        found.map_err(refusal::failure)
+        result.map_err(refusal::failure)
     }
 
     /// Parses the page token of a newest-first list. The page holds the items below the returned
@@ -84,17 +85,17 @@ impl TenantReader {
         mut step: impl FnMut(&MeteredRows<'_, '_>) -> Result<(Vec<T>, Option<Position>), Error>,
     ) -> Result<(Vec<T>, String), Failure> {
         let mut items = Vec::new();
-        let started = Instant::now();
+        let started_at = Instant::now();
         let mut first_cursor = None;
         loop {
-            let (found, cursor) = self.read_step(|rows, _| step(rows)).await?;
-            items.extend(found);
+            let (step_items, cursor) = self.read_step(|rows, _| step(rows)).await?;
+            items.extend(step_items);
             let Some(cursor) = cursor else { return Ok((items, String::new())) };
 
             // Return a partial page only once the cursor has moved, so that paging always makes
             // progress.
             let has_moved = *first_cursor.get_or_insert(cursor) != cursor;
-            if items.len() >= PAGE_ITEMS || has_moved && started.elapsed() >= PAGE_TIME_LIMIT {
+            if items.len() >= PAGE_ITEMS || has_moved && started_at.elapsed() >= PAGE_TIME_LIMIT {
                 return Ok((items, cursor.0.to_string()));
             }
         }

@@ -23,8 +23,8 @@ pub(super) fn capitalized(sentence: &str) -> String {
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
 }
 
-fn string_pairs(all: &[(Arc<str>, Arc<str>)]) -> impl Iterator<Item = (String, String)> {
-    all.iter().map(|(name, value)| (name.to_string(), value.to_string()))
+fn string_pairs(pairs: &[(Arc<str>, Arc<str>)]) -> impl Iterator<Item = (String, String)> {
+    pairs.iter().map(|(name, value)| (name.to_string(), value.to_string()))
 }
 
 impl TenantReader {

@@ -29,12 +29,12 @@ pub(super) async fn get_timeline(
     let family_filter = parse_family(&call.request.family)?;
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let now = reader.now;
-    let id = &reader.tenant;
+    let tenant = &reader.tenant;
 
     // Collect the events from the members' histories.
     let history = login_history::query_all_members(
         &reader.services,
-        id,
+        tenant,
         Some(subject.clone()),
         call.deadline,
     )
@@ -48,13 +48,14 @@ pub(super) async fn get_timeline(
     // Add the events that can be derived from the stored logins.
     let (logins, next_page) = match family_filter {
         Some(family) => {
-            let found = reader
-                .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, id, family)));
-            (Vec::from_iter(found.await?.filter(|login| login.subject == subject)), String::new())
+            let query = reader.read_step(|rows, _| {
+                ignore_not_found(read::past_family(rows, now, tenant, family))
+            });
+            (Vec::from_iter(query.await?.filter(|login| login.subject == subject)), String::new())
         }
         None => {
-            let mut scan = NewestLogins::for_subject(id, &subject, reader.page_cursor("")?);
-            reader.fill_page(|rows| scan.step(rows, now, id)).await?
+            let mut scan = NewestLogins::for_subject(tenant, &subject, reader.page_cursor("")?);
+            reader.fill_page(|rows| scan.step(rows, now, tenant)).await?
         }
     };
 
@@ -84,15 +85,16 @@ pub(super) async fn get_timeline(
     response.events = events.split_off(events.len().saturating_sub(EVENTS_MAX));
 
     let suspension =
-        reader.read_step(|rows, _| browse::subject_suspension(rows, now, id, &subject)).await?;
+        reader.read_step(|rows, _| browse::subject_suspension(rows, now, tenant, &subject)).await?;
     response.suspension = suspension.map(|by| summarize_revocation(&by, None));
 
     // Report the subject's last logout only if it came after the last theft.
-    let logout = reader.read_step(|rows, _| Ok(browse::last_logout(rows, id, &subject)?)).await?;
-    let later = logout
+    let logout =
+        reader.read_step(|rows, _| Ok(browse::last_logout(rows, tenant, &subject)?)).await?;
+    let logout_after_theft = logout
         .zip(response.last_theft.as_ref())
         .filter(|(logout, theft)| logout.0.0 > theft.position);
-    response.logged_out_at_unix_ms = later.map_or(0, |((_, at), _)| at.0);
+    response.logged_out_at_unix_ms = logout_after_theft.map_or(0, |((_, at), _)| at.0);
     Ok(response)
 }
 
@@ -111,7 +113,7 @@ fn new_event(kind: EventKind, at_unix_ms: u64, what: &str) -> EventSummary {
 fn summarize_history_event(entry: &LoginEvent) -> Option<EventSummary> {
     let family = hex::encode(&entry.family_id);
     let client = entry.client.clone();
-    let what = match entry.kind.as_ref()? {
+    let summary = match entry.kind.as_ref()? {
         Kind::SignedInUntilUnixMs(_) => new_event(EventKind::SignIn, entry.at_unix_ms, "Signed in"),
         Kind::RefreshedAfterMs(_) => new_event(EventKind::Refresh, entry.at_unix_ms, "Refreshed"),
         Kind::Reused(reuse) => summarize_theft(entry, reuse),
@@ -127,7 +129,7 @@ fn summarize_history_event(entry: &LoginEvent) -> Option<EventSummary> {
     let position = entry.position;
     let device = entry.device.clone();
     let ip = entry.ip.clone();
-    Some(EventSummary { position, family, client, device, ip, ..what })
+    Some(EventSummary { position, family, client, device, ip, ..summary })
 }
 
 /// Derives events from a login's stored row.
@@ -141,8 +143,8 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
             1 => "Refreshed".to_owned(),
             times => format!("Refreshed, the latest of {times} times"),
         };
-        let last = new_event(EventKind::Refresh, login.rotated_at.0, &what);
-        events.push(EventSummary { ip: summary.ip.clone(), ..last });
+        let last_refresh = new_event(EventKind::Refresh, login.rotated_at.0, &what);
+        events.push(EventSummary { ip: summary.ip.clone(), ..last_refresh });
     }
 
     events.extend(match (summary.state(), &login.dead) {

@@ -5,27 +5,27 @@
 use serde_json::{Map, Value, json};
 
 /// The status of a response, and its content type if it has a body.
-type StatusAndSchema = (u16, Option<&'static str>);
+type StatusAndContentType = (u16, Option<&'static str>);
 
 const JSON: &str = "application/json";
-const OBJECT: StatusAndSchema = (200, Some(JSON));
-const CREATED: StatusAndSchema = (201, Some(JSON));
-const EMPTY: StatusAndSchema = (204, None);
+const OK_JSON: StatusAndContentType = (200, Some(JSON));
+const CREATED: StatusAndContentType = (201, Some(JSON));
+const NO_CONTENT: StatusAndContentType = (204, None);
 
-const DISCOVERY: &str = "/.well-known/ssf-configuration";
-const STREAM: &str = "/t/{tenant}/ssf/stream";
-const STATUS: &str = "/t/{tenant}/ssf/status";
+const DISCOVERY_PATH: &str = "/.well-known/ssf-configuration";
+const STREAM_PATH: &str = "/t/{tenant}/ssf/stream";
+const STATUS_PATH: &str = "/t/{tenant}/ssf/status";
 
 /// Each endpoint's path, HTTP method, operation id, description and successful response. Requests
 /// have a JSON body, except for `get` and `delete`.
-const PATHS: [(&str, &str, &str, &str, StatusAndSchema); 14] = [
-    (DISCOVERY, "get", "transmitter", "Discovery (SSF 1.0 §7).", OBJECT),
+const PATHS: [(&str, &str, &str, &str, StatusAndContentType); 14] = [
+    (DISCOVERY_PATH, "get", "transmitter", "Discovery (SSF 1.0 §7).", OK_JSON),
     (
         "/.well-known/ssf-configuration/{issuer}",
         "get",
         "transmitter_of_issuer",
         "The same for an issuer with a path.",
-        OBJECT,
+        OK_JSON,
     ),
     (
         "/t/{tenant}/jwks.json",
@@ -41,27 +41,27 @@ const PATHS: [(&str, &str, &str, &str, StatusAndSchema); 14] = [
         "A list of revoked access tokens (OAuth Token Status List).",
         (200, Some("application/statuslist+jwt")),
     ),
-    (STREAM, "get", "stream", "One stream, or all of the caller's.", OBJECT),
-    (STREAM, "post", "create_stream", "Creates a stream.", CREATED),
-    (STREAM, "patch", "change_stream", "Changes the fields that it names.", OBJECT),
-    (STREAM, "put", "replace_stream", "Replaces all fields.", OBJECT),
-    (STREAM, "delete", "delete_stream", "Deletes a stream.", EMPTY),
-    (STATUS, "get", "stream_status", "Whether the stream is enabled.", OBJECT),
-    (STATUS, "post", "set_stream_status", "Enables, pauses or disables it.", OBJECT),
-    ("/t/{tenant}/ssf/verify", "post", "verify_stream", "Sends a verification event.", EMPTY),
+    (STREAM_PATH, "get", "stream", "One stream, or all of the caller's.", OK_JSON),
+    (STREAM_PATH, "post", "create_stream", "Creates a stream.", CREATED),
+    (STREAM_PATH, "patch", "change_stream", "Changes the fields that it names.", OK_JSON),
+    (STREAM_PATH, "put", "replace_stream", "Replaces all fields.", OK_JSON),
+    (STREAM_PATH, "delete", "delete_stream", "Deletes a stream.", NO_CONTENT),
+    (STATUS_PATH, "get", "stream_status", "Whether the stream is enabled.", OK_JSON),
+    (STATUS_PATH, "post", "set_stream_status", "Enables, pauses or disables it.", OK_JSON),
+    ("/t/{tenant}/ssf/verify", "post", "verify_stream", "Sends a verification event.", NO_CONTENT),
     (
         "/t/{tenant}/ssf/poll/{stream}",
         "post",
         "poll",
         "Acknowledges events and gets others (RFC 8936).",
-        OBJECT,
+        OK_JSON,
     ),
     (
         "/t/{tenant}/oauth2/global-token-revocation",
         "post",
         "global_token_revocation",
         "Ends all sessions and tokens of a user (draft-parecki-oauth-global-token-revocation).",
-        EMPTY,
+        NO_CONTENT,
     ),
 ];
 

@@ -67,9 +67,10 @@ pub(in super::super) fn parse(
     let mut bytes = Vec::with_capacity(json.len());
     let mut reader = serde_json::Deserializer::from_slice(json);
 
-    let read = Message { schema, out: &mut bytes, state: &state }.deserialize(&mut reader);
-    let present_fields =
-        read.and_then(|present_fields| reader.end().map(|()| present_fields)).map_err(|error| {
+    let parse_result = Message { schema, out: &mut bytes, state: &state }.deserialize(&mut reader);
+    let present_fields = parse_result
+        .and_then(|present_fields| reader.end().map(|()| present_fields))
+        .map_err(|error| {
             let name = &schema.name;
             let line = error.line();
             let column = error.column();
@@ -137,8 +138,8 @@ fn write_length_prefixed<T, E>(
     let extra_bytes = encoded_len_varint(len) - 1;
     out.resize(out.len() + extra_bytes, 0);
     out.copy_within(start..start + len as usize, start + extra_bytes);
-    let mut head = &mut out[start - 1..start + extra_bytes];
-    encode_varint(len, &mut head);
+    let mut length_prefix = &mut out[start - 1..start + extra_bytes];
+    encode_varint(len, &mut length_prefix);
     Ok(written)
 }
 
@@ -167,18 +168,18 @@ impl<'de> Visitor<'de> for Message<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<u128, A::Error> {
         let Self { schema, out, state } = self;
         // These are bit sets. A field with the value `null` is seen, but is not present.
-        let mut seen = 0_u128;
+        let mut seen_fields = 0_u128;
         let mut present_fields = 0_u128;
-        let mut oneofs = 0_u128;
+        let mut present_oneofs = 0_u128;
 
         while let Some(Name(name)) = members.next_key()? {
             let index = field_index(&name, schema, state)?;
             state.count_element()?;
 
-            if seen & (1 << index) != 0 {
+            if seen_fields & (1 << index) != 0 {
                 return Err(A::Error::custom(DUPLICATE_MEMBER));
             }
-            seen |= 1 << index;
+            seen_fields |= 1 << index;
 
             let field = &schema.fields[index];
             if !members.next_value_seed(Value { field, is_element: false, out, state })? {
@@ -187,10 +188,10 @@ impl<'de> Visitor<'de> for Message<'_> {
             present_fields |= 1 << index;
 
             if let Some(oneof) = field.oneof {
-                if oneofs & (1 << oneof) != 0 {
+                if present_oneofs & (1 << oneof) != 0 {
                     return Err(A::Error::custom(ONEOF_CONFLICT));
                 }
-                oneofs |= 1 << oneof;
+                present_oneofs |= 1 << oneof;
             }
         }
 
@@ -214,8 +215,8 @@ fn field_index<E: Error>(
     };
 
     // Compare the name with the field's JSON key, without the key's quotes and colon.
-    let label = &schema.fields[*index].label;
-    if &label[1..label.len() - 2] != name {
+    let json_key = &schema.fields[*index].json_key;
+    if &json_key[1..json_key.len() - 2] != name {
         state.has_proto_names.set(true);
     }
     Ok(*index)

@@ -42,14 +42,14 @@ pub(in super::super) fn print(
     json.push(b'{');
     for (field, index) in schema.fields.iter().zip(0..) {
         let count = values.iter().take_while(|(field_index, _)| *field_index == index).count();
-        let (field_values, others) = values.split_at(count);
-        values = others;
+        let (field_values, remaining_values) = values.split_at(count);
+        values = remaining_values;
         if field_values.is_empty() && field.has_presence {
             continue;
         }
 
         write_separator(json, b'{');
-        json.extend_from_slice(field.label.as_bytes());
+        json.extend_from_slice(field.json_key.as_bytes());
         print_field(field, field_values, json)?;
     }
     json.push(b'}');

@@ -131,7 +131,8 @@ fn length_prefix_grows_with_message_size() {
     // These lengths are near the sizes at which a varint needs another byte.
     for len in [0, 0x7b, 0x7c, 0x7d, 0x3ffa, 0x4000, 0x20_0000] {
         let json = json!({ "touch": { "tenant": "x".repeat(len) } }).to_string();
-        let parsed = parse(schema("jeton.v1.Operation"), json.as_bytes()).expect("the input is valid");
+        let parsed =
+            parse(schema("jeton.v1.Operation"), json.as_bytes()).expect("the input is valid");
         let operation = v1::Operation::decode(parsed.bytes.as_slice()).expect("a message");
         let Some(v1::operation::Request::Touch(touch)) = operation.request else { panic!("{len}") };
         assert_eq!(touch.tenant.len(), len);
@@ -142,7 +143,8 @@ fn length_prefix_grows_with_message_size() {
 fn round_trip(message: &str, json: &Value) -> Result<Value, String> {
     let schema = schema(message);
     let mut printed = Vec::new();
-    print(schema, &parse(schema, json.to_string().as_bytes())?.bytes, &mut printed).expect("the input is valid");
+    print(schema, &parse(schema, json.to_string().as_bytes())?.bytes, &mut printed)
+        .expect("the input is valid");
     Ok(serde_json::from_slice(&printed).expect("JSON"))
 }
 
@@ -156,13 +158,15 @@ fn all_proto3_json_value_forms_are_accepted() {
         ("deadlineMs", json!(u64::MAX), json!(u64::MAX.to_string())),
         ("deadlineMs", Value::Null, json!("0")),
     ] {
-        let parsed = round_trip("jeton.v1.Operation", &json!({ field: input })).expect("the input is valid");
+        let parsed =
+            round_trip("jeton.v1.Operation", &json!({ field: input })).expect("the input is valid");
         assert_eq!(parsed["deadlineMs"], expected, "{field}: {input}");
     }
 
     // Both base64 alphabets are accepted, with or without padding.
     for text in ["-_8=", "-_8", "+/8=", "+/8"] {
-        let parsed = round_trip("jeton.v1.RequestName", &json!({ "id": text })).expect("the input is valid");
+        let parsed =
+            round_trip("jeton.v1.RequestName", &json!({ "id": text })).expect("the input is valid");
         assert_eq!(parsed["id"], "+/8=", "{text}");
     }
 }
@@ -173,7 +177,10 @@ fn invalid_field_values_are_refused() {
         [json!(-1), json!(1.5), json!(1e300), json!("x"), json!(true), json!([1]), json!({})]
     {
         let parsed = round_trip("jeton.v1.Operation", &json!({ "deadlineMs": invalid }));
-        assert!(parsed.expect_err("the value is not a uint64").contains("of the wrong type"), "{invalid}");
+        assert!(
+            parsed.expect_err("the value is not a uint64").contains("of the wrong type"),
+            "{invalid}"
+        );
     }
 
     let attributes =
@@ -189,24 +196,31 @@ fn invalid_field_values_are_refused() {
 
     // Two fields of the same oneof conflict, unless one of them is `null`.
     let both = json!({ "touch": {}, "rotate": {} });
-    assert!(round_trip("jeton.v1.Operation", &both).expect_err("the fields conflict").contains("only one"));
+    assert!(
+        round_trip("jeton.v1.Operation", &both)
+            .expect_err("the fields conflict")
+            .contains("only one")
+    );
     assert!(round_trip("jeton.v1.Operation", &json!({ "touch": {}, "rotate": null })).is_ok());
 }
 
 #[test]
 fn duplicate_members_and_too_many_elements_are_refused() {
     let parse = |json: &str| parse(schema("jeton.v1.Operation"), json.as_bytes());
-    let fails = |json: &str| parse(json).expect_err(json);
+    let parse_error = |json: &str| parse(json).expect_err(json);
 
-    assert!(fails(r#"{"deadlineMs":1,"deadline_ms":1}"#).contains("twice"));
-    assert!(fails(r#"{"deadlineMs":null,"deadlineMs":1}"#).contains("twice"));
-    assert!(fails(r#"{"createFamily":{"attributes":{"a":"1","a":"2"}}}"#).contains("twice"));
+    assert!(parse_error(r#"{"deadlineMs":1,"deadline_ms":1}"#).contains("twice"));
+    assert!(parse_error(r#"{"deadlineMs":null,"deadlineMs":1}"#).contains("twice"));
+    assert!(parse_error(r#"{"createFamily":{"attributes":{"a":"1","a":"2"}}}"#).contains("twice"));
 
-    let many = format!(r#"{{"transact":{{"then":[{}{{}}]}}}}"#, "{},".repeat(PARTS_MAX));
-    assert!(fails(&many).contains("too many"));
+    let oversized_json = format!(r#"{{"transact":{{"then":[{}{{}}]}}}}"#, "{},".repeat(PARTS_MAX));
+    assert!(parse_error(&oversized_json).contains("too many"));
 
     assert!(parse(r#"{"deadline_ms":1}"#).expect("the input is valid").has_proto_names);
     assert!(!parse(r#"{"deadlineMs":1,"tag":2}"#).expect("the input is valid").has_proto_names);
 
-    assert!(fails("{\"x\\u001b\":1}").contains("'x\\u{1b}'"), "control characters are escaped");
+    assert!(
+        parse_error("{\"x\\u001b\":1}").contains("'x\\u{1b}'"),
+        "control characters are escaped"
+    );
 }

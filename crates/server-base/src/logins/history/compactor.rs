@@ -63,18 +63,19 @@ impl Compactor {
         let now = Instant::now();
 
         // `Ok(true)` means that there is something to compact, which holds for a pass in progress.
-        let mut planned = Ok(true);
+        let mut plan_result = Ok(true);
         if self.running.is_none() {
             if !self.is_due || (now < self.not_before && self.waiters.is_empty()) {
                 return;
             }
             self.is_due = false;
-            planned = store.plan_compaction(secrets.is_rekeying());
+            plan_result = store.plan_compaction(secrets.is_rekeying());
             self.running = Some((now, std::mem::take(&mut self.waiters)));
         }
 
-        let has_work = !matches!(planned, Ok(false));
-        let result = match planned.and_then(|_| compact_until(store, secrets, now + TIME_SLICE)) {
+        let has_work = !matches!(plan_result, Ok(false));
+        let result = match plan_result.and_then(|_| compact_until(store, secrets, now + TIME_SLICE))
+        {
             // Work remains for the next slice.
             Ok(true) => return,
             other => other.map(drop),

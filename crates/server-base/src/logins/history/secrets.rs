@@ -140,13 +140,17 @@ impl HistoryKeys {
 
     /// Discards the retired value keys, after all blocks were [re-encrypted](Self::reencrypt).
     pub(super) fn finish_rekeying(&mut self) -> io::Result<()> {
-        let values: Vec<_> = self.retired.iter_mut().map(|keys| keys.value_key.take()).collect();
+        let value_keys: Vec<_> =
+            self.retired.iter_mut().map(|keys| keys.value_key.take()).collect();
         let marker = self.dir.join(LOGINS_REKEYING);
         let result =
             self.write().and_then(|()| disk::remove_if_exists(self.disk.as_ref(), &marker));
         if result.is_err() {
             // Restore the keys, so that the next pass retries.
-            self.retired.iter_mut().zip(values).for_each(|(keys, values)| keys.value_key = values);
+            self.retired
+                .iter_mut()
+                .zip(value_keys)
+                .for_each(|(keys, value_key)| keys.value_key = value_key);
         }
         result
     }
@@ -171,8 +175,8 @@ impl HistoryKeys {
     pub(super) fn seal(&self, key: &[u8], mut block: Vec<u8>) -> io::Result<Vec<u8>> {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(io::Error::other)?;
-        let unique = Nonce::assume_unique_for_key(nonce);
-        let result = self.cipher.seal_in_place_append_tag(unique, Aad::from(key), &mut block);
+        let unique_nonce = Nonce::assume_unique_for_key(nonce);
+        let result = self.cipher.seal_in_place_append_tag(unique_nonce, Aad::from(key), &mut block);
         result.map_err(io::Error::other)?;
         block.extend_from_slice(&nonce);
         Ok(block)
@@ -182,7 +186,7 @@ impl HistoryKeys {
     pub(super) fn open(&self, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let mut retired = self.retired.iter().filter_map(|keys| keys.value_key.as_ref());
         open(&self.cipher, key, sealed)
-            .or_else(|| retired.find_map(|values| open(&cipher(values), key, sealed)))
+            .or_else(|| retired.find_map(|value_key| open(&cipher(value_key), key, sealed)))
     }
 
     /// Returns the block encrypted with the current key, for compaction. Returns `None` if it is
@@ -231,13 +235,18 @@ fn mac_key(key: &Key) -> hmac::Key {
 }
 
 fn cipher(key: &Key) -> LessSafeKey {
-    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key[..]).expect("the key has the length that AES-256 needs"))
+    LessSafeKey::new(
+        UnboundKey::new(&AES_256_GCM, &key[..]).expect("the key has the length that AES-256 needs"),
+    )
 }
 
 fn hash(key: &hmac::Key, tenant: &TenantId, subject: Option<&SubjectId>) -> SubjectHash {
     // Joining with a zero byte is unambiguous, because no name is empty or contains a zero byte.
     let names = [tenant.as_str(), subject.map_or("", SubjectId::as_str)].join("\0");
-    *hmac::sign(key, names.as_bytes()).as_ref().first_chunk().expect("the tag is longer than a subject hash")
+    *hmac::sign(key, names.as_bytes())
+        .as_ref()
+        .first_chunk()
+        .expect("the tag is longer than a subject hash")
 }
 
 fn open(cipher: &LessSafeKey, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {

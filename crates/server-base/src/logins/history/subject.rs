@@ -22,7 +22,7 @@ pub(super) fn find(
     let hashes = secrets.hashes(tenant, subject.as_ref());
 
     // The map sorts events by position, and removes the duplicates that a crash may have left.
-    let mut found = BTreeMap::new();
+    let mut matching_events = BTreeMap::new();
     let since = store.find(&prefixes(hashes.iter()), |entries| {
         for (key, value) in entries {
             let Some(block) = secrets.open(&key, &value) else { continue };
@@ -30,15 +30,15 @@ pub(super) fn find(
                 .filter(|(subject_hash, _)| hashes.iter().any(|hash| hash == subject_hash))
             {
                 if let Ok(decoded) = v1::LoginEvent::decode(event) {
-                    found.insert((decoded.position, event.to_vec()), decoded);
+                    matching_events.insert((decoded.position, event.to_vec()), decoded);
                 }
             }
         }
         // Continue the search until there are enough events.
-        found.len() < EVENTS_MAX
+        matching_events.len() < EVENTS_MAX
     });
 
-    (found.into_values().rev().take(EVENTS_MAX).collect(), since)
+    (matching_events.into_values().rev().take(EVENTS_MAX).collect(), since)
 }
 
 /// Rewrites the blocks without each erased subject's events, up to the position of its erasure. The

@@ -54,9 +54,9 @@ impl HistoryThread {
         let _ = store.open_today(self.since);
 
         let mut writer = BlockWriter::new(self.since);
-        let mut lost = 0;
+        let mut seen_lost_count = 0;
         let mut is_failing = false;
-        let mut erase_at = UnixMs(0);
+        let mut erase_not_before = UnixMs(0);
         let mut must_clear = false;
 
         loop {
@@ -70,10 +70,10 @@ impl HistoryThread {
                 std::mem::take(&mut *self.shared.pending.lock());
 
             must_clear |= is_invalidated;
-            if must_clear && now >= erase_at {
+            if must_clear && now >= erase_not_before {
                 must_clear = !self.clear(&mut store);
                 if must_clear {
-                    erase_at = now.plus(ERASE_BACKOFF);
+                    erase_not_before = now.plus(ERASE_BACKOFF);
                 }
                 writer = BlockWriter::new(now);
             }
@@ -82,12 +82,15 @@ impl HistoryThread {
                 .into_iter()
                 .for_each(|(tenant, subject, event)| writer.add(&secrets, tenant, subject, event));
             // If events were lost since the last iteration, record that the history is incomplete.
-            if std::mem::replace(&mut lost, self.shared.lost.load(Ordering::Relaxed)) != lost {
+            if std::mem::replace(&mut seen_lost_count, self.shared.lost.load(Ordering::Relaxed))
+                != seen_lost_count
+            {
                 store.record_gap();
             }
 
             let is_compaction_requested = matches!(job, Ok(Job::Compact(_)));
-            let must_erase = !erasures.is_empty() && (now >= erase_at || is_compaction_requested);
+            let must_erase =
+                !erasures.is_empty() && (now >= erase_not_before || is_compaction_requested);
             // Sorting empties the writer's buffers, which must happen before erasing, compacting or
             // closing.
             let must_sort =
@@ -95,9 +98,9 @@ impl HistoryThread {
 
             // Open today's files even if there are no events, because doing so removes expired
             // days.
-            let begin_result = store.open_today(now);
-            let written = writer.write(&secrets, &mut store, now, must_sort);
-            match begin_result.and(written) {
+            let open_result = store.open_today(now);
+            let write_result = writer.write(&secrets, &mut store, now, must_sort);
+            match open_result.and(write_result) {
                 Err(error) if !is_failing => {
                     warn!(%error, "the history of logins can't be written: events are lost");
                     is_failing = true;
@@ -113,7 +116,7 @@ impl HistoryThread {
                     Ok(()) => erasures.clear(),
                     Err(error) => {
                         warn!(%error, "subjects are not yet erased from the history of logins");
-                        erase_at = now.plus(ERASE_BACKOFF);
+                        erase_not_before = now.plus(ERASE_BACKOFF);
                     }
                 }
             }
@@ -124,22 +127,22 @@ impl HistoryThread {
             match job {
                 Ok(Job::Find(query, sender)) => {
                     let (events, since) = find(&mut store, &secrets, &query);
-                    let found = HistoryResult {
+                    let result = HistoryResult {
                         events,
                         since_unix_ms: since.map_or(0, |since| since.0),
                         lost: self.shared.lost.load(Ordering::Relaxed),
                     };
                     // Ignore the error if the caller has stopped waiting.
-                    let _ = sender.send(found);
+                    let _ = sender.send(result);
                 }
                 Ok(Job::Compact(caller)) if has_pending_erasures => {
                     let message = "subjects can't be erased from the history of logins yet";
                     let _ = caller.send(Err(io::Error::other(message)));
                 }
                 Ok(Job::Compact(caller)) => compactor.request(Some(caller)),
-                Ok(Job::Close(closed)) => {
+                Ok(Job::Close(sender)) => {
                     drop(store);
-                    let _ = closed.send(());
+                    let _ = sender.send(());
                     return;
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -173,11 +176,11 @@ impl HistoryThread {
 
     /// Removes the whole history, and returns whether that succeeded.
     fn clear(&self, store: &mut history::History) -> bool {
-        let cleared = store.clear();
-        if let Err(error) = &cleared {
+        let result = store.clear();
+        if let Err(error) = &result {
             let dir = self.dir.display();
             warn!(%error, %dir, "the history can't be removed: remove it yourself");
         }
-        cleared.is_ok()
+        result.is_ok()
     }
 }

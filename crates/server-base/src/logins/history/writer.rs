@@ -26,7 +26,7 @@ pub(super) struct BlockWriter {
     unsorted: Vec<u8>,
     buckets: BTreeMap<Prefix, Vec<u8>>,
     /// The number of events in `buckets`.
-    count: usize,
+    buffered_events: usize,
     /// Keys of the stored unsorted blocks, which the next sort replaces.
     unsorted_keys: Vec<Vec<u8>>,
     next_sort: UnixMs,
@@ -40,7 +40,7 @@ impl BlockWriter {
         Self {
             unsorted: Vec::new(),
             buckets: BTreeMap::new(),
-            count: 0,
+            buffered_events: 0,
             unsorted_keys: Vec::new(),
             next_sort: now.plus(SORT_INTERVAL),
             last_key: 0,
@@ -83,7 +83,7 @@ impl BlockWriter {
         append(&mut self.unsorted, subject_hash, &event.encode_to_vec());
         let added = &self.unsorted[start..];
         self.buckets.entry(bucket(subject_hash)).or_default().extend_from_slice(added);
-        self.count += 1;
+        self.buffered_events += 1;
     }
 
     /// Writes new events. Also sorts them into buckets if that is due, or if `must_sort` is set.
@@ -95,11 +95,11 @@ impl BlockWriter {
         must_sort: bool,
     ) -> io::Result<()> {
         let unsorted = std::mem::take(&mut self.unsorted);
-        if must_sort || now >= self.next_sort || self.count >= UNSORTED_EVENTS_MAX {
+        if must_sort || now >= self.next_sort || self.buffered_events >= UNSORTED_EVENTS_MAX {
             self.next_sort = now.plus(SORT_INTERVAL);
             let buckets = std::mem::take(&mut self.buckets);
-            let count = self.count;
-            self.count = 0;
+            let count = self.buffered_events;
+            self.buffered_events = 0;
 
             let mut entries = Vec::with_capacity(buckets.len());
             for (bucket, block) in &buckets {

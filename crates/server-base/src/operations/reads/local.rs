@@ -43,13 +43,13 @@ impl Reader {
             _ => return false,
         };
 
-        let checks = self.keys.node.local_checks();
+        let checks = self.mac_keys.node.local_checks();
         if !checks.setting(|setting| setting.covers(kind)) {
             return false;
         }
 
         let response = self.response_if_active(pending, kind, queue).await;
-        checks.count(response.is_some());
+        checks.record_check(response.is_some());
         response.map(|response| queue.complete(pending.slot, Ok(response))).is_some()
     }
 
@@ -61,11 +61,15 @@ impl Reader {
         kind: Option<&RecordKind>,
         queue: &ResponseQueue,
     ) -> Option<Response> {
-        let point =
-            self.keys.node.local_checks().point(kind).filter(|_| !queue.unread.is_full())?;
+        let point = self
+            .mac_keys
+            .node
+            .local_checks()
+            .local_read_point(kind)
+            .filter(|_| !queue.unread.is_full())?;
         let rows = RowReader::new(self.paced_reads(pending, queue), &point, pending.deadline);
         let tenant = rows.tenant;
-        let soon = point.now.plus(LocalChecks::EXPIRY_MARGIN);
+        let after_margin = point.now.plus(LocalChecks::EXPIRY_MARGIN);
 
         match &pending.read.query {
             Query::Access(tokens) => {
@@ -73,9 +77,11 @@ impl Reader {
                 // without reporting it, so that revocation doesn't wait until all nodes have
                 // applied it.
                 for family in tokens.iter().filter_map(|token| token.family) {
-                    match rows.paced_step(|tables| read::family(tables, soon, tenant, family)).await
+                    match rows
+                        .paced_step(|tables| read::family(tables, after_margin, tenant, family))
+                        .await
                     {
-                        Ok(later) if later.dead.is_none() => {}
+                        Ok(family_later) if family_later.dead.is_none() => {}
                         Err(ReadError::Refused(Refusal::NotFound)) => {}
                         _ => return None,
                     }
@@ -91,20 +97,23 @@ impl Reader {
             Query::Session(id) => {
                 let lookup = rows.paced_step(|tables| {
                     let session_at = |time| read::session(tables, time, tenant, id);
-                    Ok((session_at(rows.now)?, session_at(soon)?))
+                    Ok((session_at(rows.now)?, session_at(after_margin)?))
                 });
-                let (session, later) = lookup.await.ok()?;
+                let (session, session_later) = lookup.await.ok()?;
                 let session = Some(session)
-                    .filter(|session| session.dead.is_none() && later.dead.is_none())?;
+                    .filter(|session| session.dead.is_none() && session_later.dead.is_none())?;
                 get_session::encode_response(rows.read_mark, session).ok().map(Response::GetSession)
             }
             Query::Record { kind, by: by @ RecordName::Key(key), .. } => {
-                let later = rows.paced_step(|tables| read::record(tables, soon, tenant, kind, key));
-                later.await.ok().filter(|later| !later.expired)?;
+                let lookup =
+                    rows.paced_step(|tables| read::record(tables, after_margin, tenant, kind, key));
+                lookup.await.ok().filter(|record_later| !record_later.expired)?;
 
                 let response = queries::record(&rows, kind, by).ok()?;
-                let Response::GetRecord(found) = &response else { return None };
-                let Some(RecordOutcome::Record(record)) = &found.outcome else { return None };
+                let Response::GetRecord(record_response) = &response else { return None };
+                let Some(RecordOutcome::Record(record)) = &record_response.outcome else {
+                    return None;
+                };
                 record.consumed_at_unix_ms.is_none().then_some(response)
             }
             _ => None,

@@ -142,18 +142,18 @@ pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> 
     let mut verdicts = Vec::with_capacity(tokens.len());
 
     while verdicts.len() < tokens.len() {
-        let checked = rows.paced_step(|tables| {
-            let mut checked = Vec::new();
+        let step = rows.paced_step(|tables| {
+            let mut step_verdicts = Vec::new();
             for token in tokens[verdicts.len()..].chunks(1).take(CHECKS_PER_STEP) {
-                checked.extend(check_tokens(&rows, tables, token, horizon)?);
+                step_verdicts.extend(check_tokens(&rows, tables, token, horizon)?);
                 if tables.is_spent() {
                     break;
                 }
             }
-            Ok(checked)
+            Ok(step_verdicts)
         });
-        let checked = checked.await?;
-        verdicts.extend(checked);
+        let step_verdicts = step.await?;
+        verdicts.extend(step_verdicts);
         tokio::task::coop::consume_budget().await;
     }
 
@@ -198,9 +198,9 @@ pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> 
         scanned += ROWS_PER_STEP;
         after = slice.next;
 
-        let exact = limits::COUNT_EXACT_MAX;
-        if families > exact {
-            break Count { families: exact, at_least: true };
+        let exact_max = limits::COUNT_EXACT_MAX;
+        if families > exact_max {
+            break Count { families: exact_max, at_least: true };
         }
         if after.is_none() || scanned >= COUNT_SCAN_ROWS_MAX {
             break Count { families, at_least: after.is_some() };

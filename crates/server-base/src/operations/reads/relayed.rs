@@ -44,7 +44,7 @@ impl Reader {
         }
 
         let read = pending.relayed.take().unwrap_or_default();
-        let encoded = self.keys.node.query_leader(read, pending.deadline).await;
+        let encoded = self.mac_keys.node.query_leader(read, pending.deadline).await;
         let result = encoded.and_then(|result| pipeline::decode_result(result).ok());
         match result.and_then(|result| result.response) {
             Some(Response::Failure(failure)) => {
@@ -84,6 +84,9 @@ mod tests {
 
         assert!(relay::decode_request(&read).is_none(), "an operation has no relay header");
         assert!(decode_request(read).is_some());
-        assert!(decode_request(encode_request(write, deadline)).is_none(), "writes are not relayed");
+        assert!(
+            decode_request(encode_request(write, deadline)).is_none(),
+            "writes are not relayed"
+        );
     }
 }

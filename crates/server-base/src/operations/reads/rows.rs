@@ -56,7 +56,13 @@ pub(crate) struct RowReader<'a> {
 impl<'a> RowReader<'a> {
     /// Creates a reader for a tenant's rows, which sees the state at `point` or a newer one.
     pub(crate) fn new(reads: PacedReads<'a>, point: &ReadPoint, deadline: Instant) -> Self {
-        Self { reads, tenant: reads.tenant, now: point.now, read_mark: mark(point), deadline }
+        Self {
+            reads,
+            tenant: reads.tenant,
+            now: point.now,
+            read_mark: to_read_mark(point),
+            deadline,
+        }
     }
 
     /// Runs a single-step read. The caller must already hold the pacer's permit.
@@ -139,7 +145,7 @@ impl<'a> RowReader<'a> {
 
 /// Returns the `ReadMark` for a response, which reports the position and age of the state that was
 /// read.
-pub(crate) fn mark(point: &ReadPoint) -> v1::ReadMark {
+pub(crate) fn to_read_mark(point: &ReadPoint) -> v1::ReadMark {
     let age = point.age.map(millis);
-    operation::mark(point.position, age.map(DurationMs))
+    operation::read_mark(point.position, age.map(DurationMs))
 }

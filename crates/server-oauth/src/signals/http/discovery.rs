@@ -23,7 +23,9 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::receiver::{HttpResult, not_found};
-use super::streams::{LEGACY_POLL, LEGACY_PUSH, POLL, PUSH, endpoint};
+use super::streams::{
+    LEGACY_POLL_METHOD, LEGACY_PUSH_METHOD, POLL_METHOD, PUSH_METHOD, endpoint_url,
+};
 use crate::jwt::sign;
 use crate::signals::Transmitter;
 
@@ -63,12 +65,17 @@ pub(super) async fn discover(
         return Err(not_found(message));
     };
 
-    let url_for = |path: &str| endpoint(&stored.issuer, tenant, path);
+    let url_for = |path: &str| endpoint_url(&stored.issuer, tenant, path);
     let metadata = json!({
         "spec_version": "1_0",
         "issuer": &*stored.issuer.url,
         "jwks_uri": url_for("jwks.json"),
-        "delivery_methods_supported": [PUSH, POLL, LEGACY_PUSH, LEGACY_POLL],
+        "delivery_methods_supported": [
+            PUSH_METHOD,
+            POLL_METHOD,
+            LEGACY_PUSH_METHOD,
+            LEGACY_POLL_METHOD,
+        ],
         "configuration_endpoint": url_for("ssf/stream"),
         "status_endpoint": url_for("ssf/status"),
         "verification_endpoint": url_for("ssf/verify"),
@@ -81,10 +88,14 @@ pub(super) async fn discover(
     Ok(cacheable_response("application/json", KEY_SET_MAX_AGE_S, metadata.to_string()))
 }
 
-fn cacheable_response(kind: &'static str, max_age_s: u64, body: impl Into<Body>) -> Response {
+fn cacheable_response(
+    content_type: &'static str,
+    max_age_s: u64,
+    body: impl Into<Body>,
+) -> Response {
     let cache_control = format!("public, max-age={max_age_s}");
     let headers = [
-        (CONTENT_TYPE, kind.to_owned()),
+        (CONTENT_TYPE, content_type.to_owned()),
         (CACHE_CONTROL, cache_control),
         (ACCESS_CONTROL_ALLOW_ORIGIN, "*".to_owned()),
     ];
@@ -121,20 +132,20 @@ pub(super) async fn status_list(
     let number =
         number.parse().map_err(|_| not_found("the last part of the path must be a number"))?;
     let tenant = check::tenant(&tenant).map_err(Failure::from)?;
-    let served =
+    let list =
         transmitter.status_lists.get(&transmitter.services, &tenant, number, deadline).await?;
-    let served = served.ok_or_else(|| not_found("there is no such list of access tokens"))?;
+    let list = list.ok_or_else(|| not_found("there is no such list of access tokens"))?;
 
     let is_gzipped = accepts_gzip(headers);
-    let content = if is_gzipped { served.gzipped } else { served.token };
-    let tag = format!("\"{}\"", hex::encode(&Sha256::digest(&content)[..16]));
+    let content = if is_gzipped { list.gzipped } else { list.token };
+    let etag = format!("\"{}\"", hex::encode(&Sha256::digest(&content)[..16]));
     let cached_tags = headers.get(IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
-    let is_cached = cached_tags.is_some_and(|cached_tags| cached_tags.contains(&tag));
+    let is_cached = cached_tags.is_some_and(|cached_tags| cached_tags.contains(&etag));
 
     let body = if is_cached { Body::empty() } else { Body::from(content) };
-    let mut response = cacheable_response("application/statuslist+jwt", served.max_age_s, body);
+    let mut response = cacheable_response("application/statuslist+jwt", list.max_age_s, body);
     let response_headers = response.headers_mut();
-    response_headers.extend(tag.parse().ok().map(|tag| (ETAG, tag)));
+    response_headers.extend(etag.parse().ok().map(|tag| (ETAG, tag)));
     response_headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
     if is_cached {
         *response.status_mut() = StatusCode::NOT_MODIFIED;

@@ -53,21 +53,21 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     let errors = request.set_errs.unwrap_or_default();
     let transmitter = Arc::clone(&receiver.transmitter);
     let services = &transmitter.services;
-    let name = (receiver.tenant.clone(), id.clone(), stored.version);
-    let postponed = transmitter.retries.with_receiver(&name, |refused| refused.count());
+    let stream_key = (receiver.tenant.clone(), id.clone(), stored.version);
+    let refused_count = transmitter.retries.with_receiver(&stream_key, |refused| refused.count());
 
     // Keep `feed` alive while the poll waits, because a dropped feed sends no notifications.
     let feed = services.feed(&receiver.tenant)?;
-    let mut wakes = feed.subscribe();
+    let mut feed_changes = feed.subscribe();
 
-    let max = request.max_events.unwrap_or(EVENTS_MAX).min(EVENTS_MAX);
+    let max_events = request.max_events.unwrap_or(EVENTS_MAX).min(EVENTS_MAX);
     // Read twice the maximum: the events of the previous poll, which this request acknowledges, and
     // the events for this response. One extra event shows whether more are available.
-    let limit = ReadLimit { refused: postponed, ..ReadLimit::items(2 * EVENTS_MAX + 1) };
-    let read_outbox = async |before| {
-        let result = Outbox::read(&services.node, &receiver.tenant, &id, limit, before).await;
-        let gone = || not_found("you have no such stream here");
-        result.map_err(|error| Problem::from(state_unreadable(&error)))?.ok_or_else(gone)
+    let limit = ReadLimit { refused: refused_count, ..ReadLimit::items(2 * EVENTS_MAX + 1) };
+    let read_outbox = async |cursor| {
+        let result = Outbox::read(&services.node, &receiver.tenant, &id, limit, cursor).await;
+        let no_such_stream = || not_found("you have no such stream here");
+        result.map_err(|error| Problem::from(state_unreadable(&error)))?.ok_or_else(no_such_stream)
     };
     let mut outbox = read_outbox(None).await?;
 
@@ -75,9 +75,9 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     // and older events that they supersede.
     let accepted: HashSet<EventPosition> =
         ack.iter().filter_map(|jti| outbox.parse_jti(jti)).collect();
-    let newer = accepted.iter().filter_map(|event| outbox.find(*event));
+    let accepted_events = accepted.iter().filter_map(|event| outbox.find(*event));
     let superseded: Vec<EventPosition> =
-        newer.flat_map(|item| outbox.superseded_by(item)).collect();
+        accepted_events.flat_map(|item| outbox.superseded_by(item)).collect();
     let mut settled: HashSet<EventPosition> = accepted.into_iter().chain(superseded).collect();
 
     // Schedule a retry for each refused event. If that was its last attempt, it is settled, too.
@@ -92,7 +92,7 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
 
     transmitter
         .retries
-        .with_receiver(&name, |refused| refused.retain(|event| !settled.contains(&event)));
+        .with_receiver(&stream_key, |refused| refused.retain(|event| !settled.contains(&event)));
     if !settled.is_empty() || outbox.needs_renewal() {
         outbox
             .store_progress(
@@ -104,26 +104,27 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
             .await?;
     }
 
-    let is_new = |outbox: &Outbox, item: &PendingEvent| {
-        let waits = transmitter
+    let is_deliverable = |outbox: &Outbox, item: &PendingEvent| {
+        let is_backing_off = transmitter
             .retries
-            .with_receiver(&name, |refused| refused.is_backing_off(item.position));
-        !settled.contains(&item.position) && (!waits || outbox.is_full())
+            .with_receiver(&stream_key, |refused| refused.is_backing_off(item.position));
+        !settled.contains(&item.position) && (!is_backing_off || outbox.is_full())
     };
-    let has_new = |outbox: &Outbox| outbox.due().any(|item| is_new(outbox, item));
+    let has_deliverable = |outbox: &Outbox| outbox.due().any(|item| is_deliverable(outbox, item));
 
     // If there is nothing to send, wait for an event until the poll's deadline.
-    let waits = max > 0 && request.return_immediately != Some(true) && !has_new(&outbox);
-    while waits && !has_new(&outbox) {
+    let is_long_poll =
+        max_events > 0 && request.return_immediately != Some(true) && !has_deliverable(&outbox);
+    while is_long_poll && !has_deliverable(&outbox) {
         let next_check = receiver.poll_deadline.min(Instant::now() + RECHECK_INTERVAL);
-        let _ = timeout_at(next_check, wakes.changed()).await;
+        let _ = timeout_at(next_check, feed_changes.changed()).await;
         if Instant::now() >= receiver.poll_deadline || services.admission.is_draining() {
             break;
         }
         outbox = read_outbox(Some(outbox.cursor())).await?;
     }
 
-    if waits && has_new(&outbox) {
+    if is_long_poll && has_deliverable(&outbox) {
         // Authorize the caller again, because it may have lost its access during the wait.
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let Receiver { credentials, tenant, .. } = &receiver;
@@ -134,24 +135,27 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     }
 
     // Sign the events on a worker thread, because signing is CPU-intensive.
-    let new: HashSet<EventPosition> =
-        outbox.due().filter(|item| is_new(&outbox, item)).map(|item| item.position).collect();
-    let signed = services.threads.run(&receiver.tenant, {
+    let deliverable: HashSet<EventPosition> = outbox
+        .due()
+        .filter(|item| is_deliverable(&outbox, item))
+        .map(|item| item.position)
+        .collect();
+    let signing = services.threads.run(&receiver.tenant, {
         let now = receiver.now;
         move || {
-            let mut pending = outbox.due().filter(|item| new.contains(&item.position));
+            let mut pending = outbox.due().filter(|item| deliverable.contains(&item.position));
             let mut sets = Map::new();
-            for item in pending.by_ref().take(max) {
-                let token = outbox.token(item, now).map_err(|error| not_created(&error))?;
+            for item in pending.by_ref().take(max_events) {
+                let token = outbox.sign_token(item, now).map_err(|error| not_created(&error))?;
                 sets.insert(outbox.jti(item.position), token.into());
             }
             Ok::<_, Failure>((sets, pending.next().is_some()))
         }
     });
-    let (sets, more) = signed.await??;
+    let (sets, has_more) = signing.await??;
 
     let mut response = json!({ "sets": sets });
-    if more && request.named.is_none() {
+    if has_more && request.named.is_none() {
         response["moreAvailable"] = true.into();
     }
     Ok(json_response(&response))

@@ -138,12 +138,12 @@ impl Receiver {
         id: Option<&str>,
     ) -> Result<(StreamId, StoredStream), Problem> {
         let id = id.ok_or_else(|| Violation::new("stream_id", "is missing"))?;
-        let gone = || not_found("you have no such stream here");
-        let id = StreamId::new(id).map_err(|_| gone())?;
+        let no_such_stream = || not_found("you have no such stream here");
+        let id = StreamId::new(id).map_err(|_| no_such_stream())?;
         let node = &self.transmitter.services.node;
         let found = read_state(node, |rows, _| stream::load(rows, &self.tenant, &id))?;
         let owned = found.map(|(stored, _)| stored).filter(|stored| self.owns(&stored.stream));
-        Ok((id, owned.ok_or_else(gone)?))
+        Ok((id, owned.ok_or_else(no_such_stream)?))
     }
 
     /// Returns whether the receiver may use this stream. Back-channel logout streams are never

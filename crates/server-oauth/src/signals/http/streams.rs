@@ -24,15 +24,15 @@ use serde_json::{Map, Value, json};
 use super::receiver::{HttpResult, Receiver, json_response, parse_body};
 use crate::signals::events::{self, VERIFICATION};
 
-pub(super) const PUSH: &str = "urn:ietf:rfc:8935";
-pub(super) const POLL: &str = "urn:ietf:rfc:8936";
+pub(super) const PUSH_METHOD: &str = "urn:ietf:rfc:8935";
+pub(super) const POLL_METHOD: &str = "urn:ietf:rfc:8936";
 /// The delivery method names of older drafts, which Apple's receivers still use.
-pub(super) const LEGACY_PUSH: &str =
+pub(super) const LEGACY_PUSH_METHOD: &str =
     "https://schemas.openid.net/secevent/risc/delivery-method/push";
-pub(super) const LEGACY_POLL: &str =
+pub(super) const LEGACY_POLL_METHOD: &str =
     "https://schemas.openid.net/secevent/risc/delivery-method/poll";
 
-pub(super) fn endpoint(issuer: &Issuer, tenant: &TenantId, path: &str) -> String {
+pub(super) fn endpoint_url(issuer: &Issuer, tenant: &TenantId, path: &str) -> String {
     format!("{}/t/{}/{path}", issuer.endpoints, escape_path_segment(tenant.as_str()))
 }
 
@@ -55,7 +55,7 @@ struct StreamRequest {
 }
 
 /// Returns the audience if `aud` is a string, or an array of exactly one string.
-fn audience(aud: &Value) -> Option<&str> {
+fn single_audience(aud: &Value) -> Option<&str> {
     match aud {
         Value::Array(all) if all.len() == 1 => all[0].as_str(),
         aud => aud.as_str(),
@@ -65,8 +65,8 @@ fn audience(aud: &Value) -> Option<&str> {
 impl Receiver {
     /// Validates the `aud` of a new stream. It must not be another receiver's audience, because the
     /// caller could then forward its own events to that receiver, which would accept them.
-    fn audience(&self, desired: &Value) -> Result<Arc<str>, Problem> {
-        let Some(desired) = audience(desired).filter(|desired| !desired.is_empty()) else {
+    fn validate_audience(&self, desired: &Value) -> Result<Arc<str>, Problem> {
+        let Some(desired) = single_audience(desired).filter(|desired| !desired.is_empty()) else {
             return Err(Violation::new("aud", "must be a string").into());
         };
 
@@ -76,9 +76,9 @@ impl Receiver {
         })?;
 
         let is_other_owner = |name: &str| !self.name.is_empty() && *name != *self.name;
-        let mut taken = streams.iter().map(|(_, stored)| &stored.stream);
-        let is_taken =
-            taken.any(|stream| *stream.audience == *desired && is_other_owner(&stream.owner));
+        let mut existing_streams = streams.iter().map(|(_, stored)| &stored.stream);
+        let is_taken = existing_streams
+            .any(|stream| *stream.audience == *desired && is_other_owner(&stream.owner));
         if is_taken
             || identities
                 .iter()
@@ -90,7 +90,7 @@ impl Receiver {
     }
 
     /// Validates the requested delivery method. `before` is the current method.
-    fn delivery(
+    fn validate_delivery(
         &self,
         desired: Option<DeliveryRequest>,
         before: Option<&Delivery>,
@@ -99,8 +99,8 @@ impl Receiver {
             return Ok(Delivery::Poll);
         };
         match method.as_deref() {
-            Some(POLL | LEGACY_POLL) => Ok(Delivery::Poll),
-            Some(PUSH | LEGACY_PUSH) => {
+            Some(POLL_METHOD | LEGACY_POLL_METHOD) => Ok(Delivery::Poll),
+            Some(PUSH_METHOD | LEGACY_PUSH_METHOD) => {
                 let url = endpoint_url.unwrap_or_default();
                 let is_unchanged = before.and_then(Delivery::url) == Some(&*url);
                 let reason = self.transmitter.http_client.refusal_reason(&url);
@@ -133,7 +133,7 @@ impl Receiver {
             }
             other => {
                 let problem = if other.is_none() { "is missing" } else { "is unknown" };
-                let problem = format!("{problem}: write {PUSH} or {POLL}");
+                let problem = format!("{problem}: write {PUSH_METHOD} or {POLL_METHOD}");
                 Err(Violation::new("delivery.method", problem).into())
             }
         }
@@ -158,7 +158,7 @@ impl Receiver {
 
     /// Returns the stream's SSF configuration (§8.1.1).
     fn configuration(&self, id: &StreamId, stream: &Stream) -> Value {
-        let supported = events::supported();
+        let supported = events::supported_types();
         let subscribed = &stream.events;
         let is_requested = |event: &&String| {
             subscribed.is_empty() || subscribed.iter().any(|name| **name == ***event)
@@ -166,11 +166,11 @@ impl Receiver {
         let delivered: Vec<_> = supported.iter().filter(is_requested).collect();
 
         let delivery = match &stream.delivery {
-            Delivery::Push { url, .. } => json!({ "method": PUSH, "endpoint_url": &**url }),
+            Delivery::Push { url, .. } => json!({ "method": PUSH_METHOD, "endpoint_url": &**url }),
             _ => {
                 let path = format!("ssf/poll/{}", escape_path_segment(id.as_str()));
-                let url = endpoint(&self.issuer, &self.tenant, &path);
-                json!({ "method": POLL, "endpoint_url": url })
+                let url = endpoint_url(&self.issuer, &self.tenant, &path);
+                json!({ "method": POLL_METHOD, "endpoint_url": url })
             }
         };
         let requested = match &subscribed[..] {
@@ -211,13 +211,13 @@ impl Receiver {
 
 fn parse_event_types(events: Vec<String>) -> Result<Vec<Arc<str>>, Violation> {
     let events: Vec<_> = events.into_iter().map(Arc::from).collect();
-    let events = events::full_names(&events);
+    let events = events::expand_type_names(&events);
     let events = events.map_err(|problem| Violation::new("events_requested", problem))?;
 
     // Store "all types" as an empty list, so that the receiver also gets the types that later
     // releases add.
     let is_all =
-        events::supported().iter().all(|known| events.iter().any(|name| **name == **known));
+        events::supported_types().iter().all(|known| events.iter().any(|name| **name == **known));
     Ok(if is_all { Vec::new() } else { events })
 }
 
@@ -230,7 +230,7 @@ pub(super) async fn create(receiver: Receiver) -> HttpResult {
 
     // The audience defaults to the receiver's name, or without access control to the stream id.
     let audience = match (&request.aud, &*receiver.name) {
-        (Some(desired), _) => receiver.audience(desired)?,
+        (Some(desired), _) => receiver.validate_audience(desired)?,
         (None, "") => Arc::from(id.as_str()),
         (None, name) => Arc::from(name.strip_prefix(Stream::CLIENT_OWNER_PREFIX).unwrap_or(name)),
     };
@@ -239,7 +239,7 @@ pub(super) async fn create(receiver: Receiver) -> HttpResult {
     let stream = Stream {
         owner: Arc::clone(&receiver.name),
         audience,
-        delivery: receiver.delivery(request.delivery, None)?,
+        delivery: receiver.validate_delivery(request.delivery, None)?,
         events,
         description: request.description.unwrap_or_default().into(),
         status: Status::Enabled,
@@ -284,7 +284,7 @@ pub(super) async fn change(receiver: Receiver, replace_all: bool) -> HttpResult 
     let submitted = parse_body::<Map<_, _>>(&receiver.body)?;
     for name in ["iss", "aud", "events_supported", "events_delivered"] {
         let is_same_audience = |submitted: &Value| {
-            name == "aud" && audience(submitted) == configuration[name].as_str()
+            name == "aud" && single_audience(submitted) == configuration[name].as_str()
         };
         let is_same =
             |submitted: &Value| *submitted == configuration[name] || is_same_audience(submitted);
@@ -295,7 +295,7 @@ pub(super) async fn change(receiver: Receiver, replace_all: bool) -> HttpResult 
 
     let method = request.delivery.as_ref().and_then(|desired| desired.method.clone());
     if replace_all || request.delivery.is_some() {
-        let delivery = receiver.delivery(request.delivery, Some(&stream.delivery))?;
+        let delivery = receiver.validate_delivery(request.delivery, Some(&stream.delivery))?;
         if delivery.url().is_some_and(|url| Some(url) != stream.delivery.url())
             && !receiver.name.is_empty()
         {
@@ -326,7 +326,7 @@ pub(super) async fn delete(receiver: Receiver) -> HttpResult {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-fn status(id: &StreamId, stream: &Stream) -> Response {
+fn status_response(id: &StreamId, stream: &Stream) -> Response {
     let mut status = json!({ "stream_id": id.as_str(), "status": stream.status.name() });
     if !stream.reason.is_empty() {
         status["reason"] = (*stream.reason).into();
@@ -337,7 +337,7 @@ fn status(id: &StreamId, stream: &Stream) -> Response {
 /// Returns whether a stream is enabled, paused or disabled: `GET …/ssf/status`.
 pub(super) async fn read_status(receiver: Receiver) -> HttpResult {
     let (id, stored) = receiver.find_stream(receiver.query.get("stream_id"))?;
-    Ok(status(&id, &stored.stream))
+    Ok(status_response(&id, &stored.stream))
 }
 
 /// Enables, pauses or disables a stream: `POST …/ssf/status`.
@@ -358,7 +358,7 @@ pub(super) async fn set_status(receiver: Receiver) -> HttpResult {
     let reason = request.reason.unwrap_or_default().into();
     let stream = Stream { status: new_status, reason, ..stored.stream };
     receiver.store_stream(&id, Some(stream.clone()), stored.version).await?;
-    Ok(status(&id, &stream))
+    Ok(status_response(&id, &stream))
 }
 
 /// Sends a verification event through the stream: `POST …/ssf/verify`. A disabled stream doesn't

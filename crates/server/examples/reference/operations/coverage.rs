@@ -32,7 +32,7 @@ type ReplyCoverage<'a> = BTreeMap<&'a str, &'a str>;
 
 /// Returns the mismatches between the pages and the contents of `shown.txt`.
 #[must_use]
-pub fn differences(covered: &str) -> Vec<String> {
+pub fn coverage_mismatches(covered: &str) -> Vec<String> {
     // Each line has the form `OPERATION REPLY: TITLE, TITLE`.
     let mut by_operation: BTreeMap<&str, ReplyCoverage<'_>> = BTreeMap::new();
     for line in covered.lines().filter(|line| !line.starts_with('#')) {
@@ -41,32 +41,38 @@ pub fn differences(covered: &str) -> Vec<String> {
         by_operation.entry(operation).or_default().insert(reply, titles);
     }
 
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for operation in operations() {
         let method = operation.method.name().to_owned();
         let covered = by_operation.remove(method.as_str()).unwrap_or_default();
-        compare(&operation, &covered, &mut faults);
+        compare_page_with_transcripts(&operation, &covered, &mut errors);
     }
 
-    let others = by_operation.into_keys().filter(|name| !INTERNAL_COMMANDS.contains(name));
-    faults.extend(others.map(|name| format!("{name} is shown in transcripts, and has no page")));
-    faults
+    let undocumented = by_operation.into_keys().filter(|name| !INTERNAL_COMMANDS.contains(name));
+    errors.extend(
+        undocumented.map(|name| format!("{name} is shown in transcripts, and has no page")),
+    );
+    errors
 }
 
 /// Compares an operation's page with its transcripts, and appends each mismatch to `errors`.
-fn compare(operation: &Operation, covered: &ReplyCoverage<'_>, faults: &mut Vec<String>) {
+fn compare_page_with_transcripts(
+    operation: &Operation,
+    covered: &ReplyCoverage<'_>,
+    errors: &mut Vec<String>,
+) {
     let name = &operation.name;
 
     // Every documented reply must occur in a transcript.
     let mut listed = BTreeSet::new();
     for row in rows(operation) {
-        if row.names.is_empty() {
-            faults.push(format!("{name}: {} has no transcript label. See {FOLDER}", row.reply));
+        if row.labels.is_empty() {
+            errors.push(format!("{name}: {} has no transcript label. See {FOLDER}", row.reply));
         }
-        for label in row.names.iter().filter(|label| **label != NODE_LABEL) {
+        for label in row.labels.iter().filter(|label| **label != NODE_LABEL) {
             let optional = label.strip_prefix('?');
             if optional.is_none() && !covered.contains_key(label) {
-                faults.push(format!("{name}: no transcript shows {label}, {}", row.reply));
+                errors.push(format!("{name}: no transcript shows {label}, {}", row.reply));
             }
             listed.insert(optional.unwrap_or(label));
         }
@@ -75,14 +81,14 @@ fn compare(operation: &Operation, covered: &ReplyCoverage<'_>, faults: &mut Vec<
     // Every reply in a transcript must be documented.
     for (reply, titles) in covered {
         if !listed.contains(reply) {
-            faults.push(format!("{name} answers {reply} in {titles}: its page doesn't list it"));
+            errors.push(format!("{name} answers {reply} in {titles}: its page doesn't list it"));
         }
     }
 
     // Every transcript that the page links to must call the operation.
     for title in operation.entry.iter().flat_map(|entry| &entry.transcripts) {
         if !covered.values().any(|titles| titles.split(", ").any(|candidate| candidate == title)) {
-            faults.push(format!("{title:?} is linked from {name}, but doesn't call it"));
+            errors.push(format!("{title:?} is linked from {name}, but doesn't call it"));
         }
     }
 }
@@ -90,7 +96,7 @@ fn compare(operation: &Operation, covered: &ReplyCoverage<'_>, faults: &mut Vec<
 /// Returns the mismatches between the documented reply order and `order.txt`.
 #[must_use]
 pub fn order_mismatches(order: &str) -> Vec<String> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     // The flag records whether `order.txt` has a line for the operation.
     let mut operations: BTreeMap<String, (Operation, bool)> = operations()
         .into_iter()
@@ -100,7 +106,7 @@ pub fn order_mismatches(order: &str) -> Vec<String> {
     for line in order.lines().filter(|line| !line.starts_with('#')) {
         let (method, replies) = line.split_once(": ").unwrap_or((line, ""));
         let Some((operation, has_order)) = operations.get_mut(method) else {
-            faults.push(format!("{method} is in order.txt, but has no page"));
+            errors.push(format!("{method} is in order.txt, but has no page"));
             continue;
         };
         *has_order = true;
@@ -109,13 +115,13 @@ pub fn order_mismatches(order: &str) -> Vec<String> {
         let rows = rows(operation);
         let mut index = 0;
         for label in replies.split(", ") {
-            let has_label = |row: &Row<'_>| row.names.contains(&label);
+            let has_label = |row: &DocumentedReply<'_>| row.labels.contains(&label);
             // Skip a label that the page marks as optional. Its row has no fixed place, because the
             // node's field validation may return the reply earlier.
             let Some(last) = rows.iter().rposition(has_label) else { continue };
             match rows[index..].iter().position(has_label) {
                 Some(offset) => index += offset,
-                None => faults.push(format!(
+                None => errors.push(format!(
                     "{method}: {label} must follow {:?}, but precedes it, in row {} of the page",
                     rows[index].reply,
                     last + 1
@@ -128,28 +134,28 @@ pub fn order_mismatches(order: &str) -> Vec<String> {
     for (name, (operation, has_order)) in operations {
         let refusals: BTreeSet<&str> = rows(&operation)
             .iter()
-            .flat_map(|row| row.names.clone())
+            .flat_map(|row| row.labels.clone())
             .filter(is_refusal_code)
             .collect();
         if refusals.len() > 1 && !has_order {
-            faults.push(format!("{name}: order.txt doesn't give the order of its refusals"));
+            errors.push(format!("{name}: order.txt doesn't give the order of its refusals"));
         }
     }
 
-    faults
+    errors
 }
 
 /// Labels a reply that comes from the node, never from the state machine.
 const NODE_LABEL: &str = "node";
 
 /// A documented reply and its labels in transcripts.
-struct Row<'a> {
+struct DocumentedReply<'a> {
     reply: &'a str,
-    names: Vec<&'a str>,
+    labels: Vec<&'a str>,
 }
 
 /// Returns an operation's documented replies: first those shared by its group, then its own.
-fn rows(operation: &Operation) -> Vec<Row<'_>> {
+fn rows(operation: &Operation) -> Vec<DocumentedReply<'_>> {
     let Some(entry) = &operation.entry else { return Vec::new() };
     let first = first::rows(&entry.first).unwrap_or_default().iter();
     let first = first.map(|row| (row.0, row.3));
@@ -157,11 +163,11 @@ fn rows(operation: &Operation) -> Vec<Row<'_>> {
 
     // Without explicit labels, use the uppercase words between backticks in the reply's text.
     let rows = first.chain(specific).map(|(reply, names)| match names {
-        "" => Row {
+        "" => DocumentedReply {
             reply,
-            names: reply.split('`').skip(1).step_by(2).filter(is_refusal_code).collect(),
+            labels: reply.split('`').skip(1).step_by(2).filter(is_refusal_code).collect(),
         },
-        names => Row { reply, names: names.split(' ').collect() },
+        names => DocumentedReply { reply, labels: names.split(' ').collect() },
     });
     rows.collect()
 }

@@ -85,13 +85,14 @@ pub struct Entry {
 
 /// Parses all entries, keyed by operation name.
 pub(super) fn parse_all() -> BTreeMap<String, Entry> {
-    let mut all = BTreeMap::new();
+    let mut by_operation = BTreeMap::new();
     for (service, text) in FILES {
         let entries: BTreeMap<String, Entry> =
             toml::from_str(text).unwrap_or_else(|error| panic!("{FOLDER}/{service}.toml: {error}"));
-        all.extend(entries.into_iter().map(|(name, entry)| (format!("{service}.{name}"), entry)));
+        by_operation
+            .extend(entries.into_iter().map(|(name, entry)| (format!("{service}.{name}"), entry)));
     }
-    all
+    by_operation
 }
 
 /// Returns the validation errors of an operation's entry.
@@ -111,26 +112,26 @@ pub(super) fn validate(operation: &Operation) -> Vec<String> {
             "{name} has no entry: add a table [{method}] to {file}{hint}, as those beside it \
              are, with its replies in order of precedence and an example; then run\n  \
              JETON_EXAMPLES=write cargo test --test server examples\n  {}",
-            super::COMMAND,
+            super::REGENERATE_COMMAND,
         )];
     };
 
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     if entry.replies.is_empty() {
-        faults.push(format!("[{method}] of {file} has no replies: list them in order"));
+        errors.push(format!("[{method}] of {file} has no replies: list them in order"));
     }
     if first::rows(&entry.first).is_none() {
-        faults.push(format!(
+        errors.push(format!(
             "[{method}] of {file}: first = {:?} is not a group in {FOLDER}/first.rs",
             entry.first
         ));
     }
     if operation.path.is_some() && entry.request.is_empty() {
-        faults.push(format!("[{method}] of {file} has no request: give an example"));
+        errors.push(format!("[{method}] of {file} has no request: give an example"));
     }
     if operation.path.is_none() && entry.session.is_empty() {
-        faults.push(format!("[{method}] of {file} is a stream: describe a session of it"));
+        errors.push(format!("[{method}] of {file} is a stream: describe a session of it"));
     }
 
-    faults
+    errors
 }

@@ -20,28 +20,28 @@ impl ReferencedTypes {
     /// Renders a type as a link to its documentation. `operations` maps request and response
     /// messages to their pages.
     fn link(&mut self, kind: &Kind, operations: &[(String, String)]) -> String {
-        let (full, short) = match kind {
+        let (full_name, short_name) = match kind {
             Kind::Message(message) => (message.full_name().to_owned(), message.name().to_owned()),
             Kind::Enum(kind) => (kind.full_name().to_owned(), kind.name().to_owned()),
             plain => return format!("{plain:?}").to_ascii_lowercase(),
         };
 
-        if full == REFUSAL {
-            return format!("[`{short}`](refusal.md)");
+        if full_name == REFUSAL {
+            return format!("[`{short_name}`](refusal.md)");
         }
-        if let Some((_, page)) = operations.iter().find(|(message, _)| *message == full) {
-            return format!("[`{short}`]({page}.md)");
+        if let Some((_, page)) = operations.iter().find(|(message, _)| *message == full_name) {
+            return format!("[`{short_name}`]({page}.md)");
         }
-        let in_refusal = full.starts_with("jeton.v1.Refusal.");
+        let in_refusal = full_name.starts_with("jeton.v1.Refusal.");
         if in_refusal {
-            return format!("[`{short}`](refusal.md)");
+            return format!("[`{short_name}`](refusal.md)");
         }
 
         // Any other type is documented at the end of this page, once.
-        if self.seen.insert(full) {
+        if self.seen.insert(full_name) {
             self.pending.push(kind.clone());
         }
-        format!("[`{short}`](#{})", short.to_ascii_lowercase())
+        format!("[`{short_name}`](#{})", short_name.to_ascii_lowercase())
     }
 }
 
@@ -50,7 +50,7 @@ fn escape_cell(text: &str) -> String {
 }
 
 /// Renders a message's fields. With `expand_nested`, includes one level of nested fields.
-pub(super) fn table(
+pub(super) fn render_table(
     message: &MessageDescriptor,
     types: &mut ReferencedTypes,
     operations: &[(String, String)],
@@ -142,7 +142,7 @@ pub(super) fn render_types(types: &mut ReferencedTypes, operations: &[(String, S
             Kind::Message(message) => {
                 let comments = Comments::from_file(&message.parent_file());
                 let description = comments.at(message.path());
-                let fields = table(message, types, operations, false);
+                let fields = render_table(message, types, operations, false);
                 let _ = write!(out, "\n### {}\n\n{description}\n\n{fields}", message.name());
             }
             Kind::Enum(kind) => out.push_str(&render_enum(kind)),

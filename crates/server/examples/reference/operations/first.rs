@@ -3,116 +3,158 @@
 //! `dispatcher.rs` and the core's `machine.rs`.
 
 /// A reply's name, condition, effect and transcript labels. See `coverage.rs`.
-type Row = (&'static str, &'static str, &'static str, &'static str);
+type SharedReply = (&'static str, &'static str, &'static str, &'static str);
 
-const INVALID_FIELD: Row = (
+const INVALID_FIELD_REPLY: SharedReply = (
     "failure `INVALID_REQUEST`",
     "a field is missing, malformed or beyond its limit",
     "nothing",
     "?INVALID_REQUEST ?LIMIT_REACHED",
 );
-const STALE: Row = (
+const STALE_REQUEST_REPLY: SharedReply = (
     "`STALE_REQUEST`",
     "`request.age_ms`, with the time in queues, is above 600,000, or the tenant was restored since",
     "nothing",
     "",
 );
-const UNKNOWN_TENANT: Row = ("`TENANT_UNKNOWN`", "there is no such tenant", "nothing", "");
-const REUSED_ID: Row = (
+const UNKNOWN_TENANT_REPLY: SharedReply =
+    ("`TENANT_UNKNOWN`", "there is no such tenant", "nothing", "");
+const REUSED_ID_REPLY: SharedReply = (
     "`NAME_REUSED`",
     "another request had this `request.id` in the last 20 minutes",
     "nothing",
     "",
 );
-const RETRY: Row = ("the first answer again", "a retry within 20 minutes", "nothing", "again");
-const RETRY_IF_ACTIVE: Row = (
+const RETRY_REPLY: SharedReply =
+    ("the first answer again", "a retry within 20 minutes", "nothing", "again");
+const REVOCABLE_RETRY_REPLY: SharedReply = (
     "`REVOKED`, else the first answer again",
     "a retry within 20 minutes: `REVOKED` if what it made or changed, or a root of it, was revoked \
      or suspended since. A refusal is repeated as it was",
     "nothing",
     "REVOKED again",
 );
-const FORGED_TENANT: Row = (
+const UNKNOWN_TOKEN_TENANT_REPLY: SharedReply = (
     "`TENANT_UNKNOWN`",
     "a native token, and there is no such tenant (this node has caught up before it answers so)",
     "nothing, no log entry",
     "node",
 );
-const FORGED: Row = (
+const FORGED_TOKEN_REPLY: SharedReply = (
     "`NOT_FOUND`",
     "a native token whose mac is wrong, or of no key of the tenant",
     "nothing, no log entry",
     "node",
 );
-const FORGED_PART: Row = (
+const FORGED_TOKEN_IN_TRANSACTION_REPLY: SharedReply = (
     "refusal `NOT_FOUND`",
     "a native token in either branch is forged",
     "nothing, no log entry",
     "node",
 );
-const FORGED_UNKNOWN: Row = (
+const FORGED_TOKEN_REVOCATION_REPLY: SharedReply = (
     "`UNKNOWN`",
     "a native token whose mac is wrong, or of no key of the tenant: success (RFC 7009 section 2.2)",
     "nothing, no log entry",
     "node",
 );
-const NOT_FRESH: Row = (
+const NODE_LAGGING_REPLY: SharedReply = (
     "failure `NOT_FRESH_ENOUGH`",
     "this node can't read that fresh by the deadline",
     "nothing",
     "node",
 );
-const OPERATOR_STALE: Row = (
+const ADMIN_STALE_REQUEST_REPLY: SharedReply = (
     "failure `STALE_REQUEST`",
     "`age_ms`, with the time in queues, is above 600,000",
     "nothing",
     "",
 );
-const OPERATOR_TENANT: Row =
+const ADMIN_UNKNOWN_TENANT_REPLY: SharedReply =
     ("failure `NOT_FOUND`", "there is no such tenant", "nothing", "TENANT_UNKNOWN");
-const OPERATOR_REUSED_ID: Row = (
+const ADMIN_REUSED_ID_REPLY: SharedReply = (
     "failure `NAME_REUSED`",
     "another request had this `request_id` in the last 20 minutes",
     "nothing",
     "",
 );
-const OPERATOR_RETRY: Row =
+const ADMIN_RETRY_REPLY: SharedReply =
     ("the first answer again", "a retry within 20 minutes, with current data", "nothing", "again");
 
 /// Returns the shared replies of a group, or `None` for an unknown group.
-pub(super) fn rows(group: &str) -> Option<&'static [Row]> {
+pub(super) fn rows(group: &str) -> Option<&'static [SharedReply]> {
     Some(match group {
         // An operation that shares no replies, and lists all of them in its own TOML table.
         "nothing" => &[],
-        "field" => &[INVALID_FIELD],
+        "field" => &[INVALID_FIELD_REPLY],
         // A mutation that is deduplicated by request id.
-        "named" => &[INVALID_FIELD, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY],
+        "named" => &[
+            INVALID_FIELD_REPLY,
+            STALE_REQUEST_REPLY,
+            UNKNOWN_TENANT_REPLY,
+            REUSED_ID_REPLY,
+            RETRY_REPLY,
+        ],
         // A deduplicated mutation whose result can be revoked later.
-        "named_alive" => &[INVALID_FIELD, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY_IF_ACTIVE],
+        "named_alive" => &[
+            INVALID_FIELD_REPLY,
+            STALE_REQUEST_REPLY,
+            UNKNOWN_TENANT_REPLY,
+            REUSED_ID_REPLY,
+            REVOCABLE_RETRY_REPLY,
+        ],
         // A mutation that is evaluated again on each retry.
-        "anew" => &[INVALID_FIELD, STALE, UNKNOWN_TENANT],
+        "anew" => &[INVALID_FIELD_REPLY, STALE_REQUEST_REPLY, UNKNOWN_TENANT_REPLY],
         // A mutation that presents a token, and is deduplicated through the family's row.
-        "token" => &[INVALID_FIELD, FORGED_TENANT, FORGED, STALE, UNKNOWN_TENANT],
+        "token" => &[
+            INVALID_FIELD_REPLY,
+            UNKNOWN_TOKEN_TENANT_REPLY,
+            FORGED_TOKEN_REPLY,
+            STALE_REQUEST_REPLY,
+            UNKNOWN_TENANT_REPLY,
+        ],
         // A transaction checks each of its tokens. Success implies that all are active, so a retry
         // reports a revocation that happened in between.
-        "transact" => {
-            &[INVALID_FIELD, FORGED_PART, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY_IF_ACTIVE]
-        }
+        "transact" => &[
+            INVALID_FIELD_REPLY,
+            FORGED_TOKEN_IN_TRANSACTION_REPLY,
+            STALE_REQUEST_REPLY,
+            UNKNOWN_TENANT_REPLY,
+            REUSED_ID_REPLY,
+            REVOCABLE_RETRY_REPLY,
+        ],
         // Revoking a forged token succeeds, as RFC 7009 requires.
-        "revoke_token" => {
-            &[INVALID_FIELD, FORGED_TENANT, FORGED_UNKNOWN, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY]
+        "revoke_token" => &[
+            INVALID_FIELD_REPLY,
+            UNKNOWN_TOKEN_TENANT_REPLY,
+            FORGED_TOKEN_REVOCATION_REPLY,
+            STALE_REQUEST_REPLY,
+            UNKNOWN_TENANT_REPLY,
+            REUSED_ID_REPLY,
+            RETRY_REPLY,
+        ],
+        "read" => &[INVALID_FIELD_REPLY, NODE_LAGGING_REPLY, UNKNOWN_TENANT_REPLY],
+        "read_token" => {
+            &[INVALID_FIELD_REPLY, NODE_LAGGING_REPLY, UNKNOWN_TENANT_REPLY, FORGED_TOKEN_REPLY]
         }
-        "read" => &[INVALID_FIELD, NOT_FRESH, UNKNOWN_TENANT],
-        "read_token" => &[INVALID_FIELD, NOT_FRESH, UNKNOWN_TENANT, FORGED],
         // Admin mutations report refusals as failures.
-        "operator" => {
-            &[INVALID_FIELD, OPERATOR_STALE, OPERATOR_TENANT, OPERATOR_REUSED_ID, OPERATOR_RETRY]
-        }
-        "operator_first" => &[INVALID_FIELD, OPERATOR_STALE, OPERATOR_REUSED_ID, OPERATOR_RETRY],
+        "operator" => &[
+            INVALID_FIELD_REPLY,
+            ADMIN_STALE_REQUEST_REPLY,
+            ADMIN_UNKNOWN_TENANT_REPLY,
+            ADMIN_REUSED_ID_REPLY,
+            ADMIN_RETRY_REPLY,
+        ],
+        "operator_first" => &[
+            INVALID_FIELD_REPLY,
+            ADMIN_STALE_REQUEST_REPLY,
+            ADMIN_REUSED_ID_REPLY,
+            ADMIN_RETRY_REPLY,
+        ],
         // An admin read that doesn't name a tenant.
-        "operator_page" => &[INVALID_FIELD, NOT_FRESH],
+        "operator_page" => &[INVALID_FIELD_REPLY, NODE_LAGGING_REPLY],
         // Admin reads take a deadline instead of a consistency level.
-        "operator_read" => &[INVALID_FIELD, NOT_FRESH, OPERATOR_TENANT],
+        "operator_read" => &[INVALID_FIELD_REPLY, NODE_LAGGING_REPLY, ADMIN_UNKNOWN_TENANT_REPLY],
         _ => return None,
     })
 }

@@ -27,25 +27,26 @@ pub(super) fn render(operation: &Operation, response: Option<&str>, all: &[Opera
     let name = &operation.name;
     let comments = Comments::from_file(&method.parent_file());
     let mut out = format!("{GENERATED_HEADER}\n# {name}\n\n{}\n\n", comments.at(method.path()));
-    let linked = message_pages(all);
+    let pages_by_message = message_pages(all);
     let mut types = ReferencedTypes::default();
 
     write_overview(operation, &mut out);
 
-    let inputs = fields::table(&method.input(), &mut types, &linked, true);
-    let streams = |is_streaming| if is_streaming { " A stream of these messages.\n\n" } else { "" };
-    let _ = write!(out, "\n## Inputs\n\n{}{inputs}", streams(method.is_client_streaming()));
-    let outputs = fields::table(&method.output(), &mut types, &linked, true);
-    let _ = write!(out, "\n## Answer\n\n{}{outputs}", streams(method.is_server_streaming()));
+    let inputs = fields::render_table(&method.input(), &mut types, &pages_by_message, true);
+    let stream_note =
+        |is_streaming| if is_streaming { " A stream of these messages.\n\n" } else { "" };
+    let _ = write!(out, "\n## Inputs\n\n{}{inputs}", stream_note(method.is_client_streaming()));
+    let outputs = fields::render_table(&method.output(), &mut types, &pages_by_message, true);
+    let _ = write!(out, "\n## Answer\n\n{}{outputs}", stream_note(method.is_server_streaming()));
 
     if let Some(entry) = &operation.entry {
         write_replies(entry, &mut out);
         write_example(operation, entry, response, &mut out);
     }
 
-    let explained = fields::render_types(&mut types, &linked);
-    if !explained.is_empty() {
-        let _ = write!(out, "\n## Types\n{explained}");
+    let types_section = fields::render_types(&mut types, &pages_by_message);
+    if !types_section.is_empty() {
+        let _ = write!(out, "\n## Types\n{types_section}");
     }
     out
 }
@@ -91,11 +92,11 @@ fn write_replies(entry: &Entry, out: &mut String) {
          |---|---|---|---|\n"
     );
 
-    let first = first::rows(&entry.first).unwrap_or_default().iter().copied();
+    let shared = first::rows(&entry.first).unwrap_or_default().iter().copied();
     let specific =
         entry.replies.iter().map(|reply| (reply.0.as_str(), reply.1.as_str(), reply.2.as_str()));
-    let first = first.map(|(reply, when, change, _)| (reply, when, change));
-    for (number, (reply, when, change)) in (1..).zip(first.chain(specific)) {
+    let shared = shared.map(|(reply, when, change, _)| (reply, when, change));
+    for (number, (reply, when, change)) in (1..).zip(shared.chain(specific)) {
         let _ = writeln!(out, "| {number} | {reply} | {when} | {change} |");
     }
 
@@ -139,7 +140,7 @@ fn write_example(operation: &Operation, entry: &Entry, response: Option<&str>, o
 }
 
 /// Renders the index page.
-pub(super) fn index(operations: &[Operation]) -> String {
+pub(super) fn render_index(operations: &[Operation]) -> String {
     let mut out = format!(
         "{GENERATED_HEADER}\n# Operations\n\nA page for each operation of the API: inputs with \
          their limits, replies in order of precedence, failures, an\nexample. What holds for all \
@@ -173,9 +174,9 @@ pub(super) fn index(operations: &[Operation]) -> String {
 }
 
 /// Renders the page on refusals, which any response may contain.
-pub(super) fn refusal(operations: &[Operation]) -> String {
+pub(super) fn render_refusals(operations: &[Operation]) -> String {
     let mut out = format!("{GENERATED_HEADER}\n# Refusals\n\n");
-    let linked = message_pages(operations);
+    let pages_by_message = message_pages(operations);
     let pool = operations.first().map(|operation| operation.method.parent_pool().clone());
     let refusal = pool.and_then(|pool| pool.get_message_by_name("jeton.v1.Refusal"));
     let Some(refusal) = refusal else { return out };
@@ -188,10 +189,10 @@ pub(super) fn refusal(operations: &[Operation]) -> String {
     );
 
     let mut types = ReferencedTypes::default();
-    out.push_str(&fields::table(&refusal, &mut types, &linked, false));
+    out.push_str(&fields::render_table(&refusal, &mut types, &pages_by_message, false));
     for kind in refusal.child_enums() {
         out.push_str(&fields::render_enum(&kind));
     }
-    out.push_str(&fields::render_types(&mut types, &linked));
+    out.push_str(&fields::render_types(&mut types, &pages_by_message));
     out
 }

@@ -55,7 +55,7 @@ pub(super) trait Store: ObjectStore + PaginatedListStore {}
 impl<T: ObjectStore + PaginatedListStore> Store for T {}
 
 /// The name of an invalid setting, and the error message.
-type Fault = (&'static str, String);
+type InvalidSetting = (&'static str, String);
 
 /// The process's environment variables. Values are trimmed, since a secret created from a file
 /// often ends with a newline.
@@ -82,41 +82,48 @@ impl Environment {
         scheme: &str,
         bucket: &str,
         settings: &BackupSettings,
-    ) -> Result<Box<dyn Store>, Fault> {
+    ) -> Result<Box<dyn Store>, InvalidSetting> {
         let connector = Connector(Transport::new(&settings.authorities));
         let retry = RetryConfig {
             max_retries: 3,
             retry_timeout: 2 * RESPONSE_TIMEOUT,
             ..Default::default()
         };
-        let unusable = |error| ("backup_to", format!("names a bucket that can't be used: {error}"));
+        let to_setting_error =
+            |error| ("backup_to", format!("names a bucket that can't be used: {error}"));
 
         Ok(match scheme {
             "s3" => {
                 self.require_credentials(AMAZON_CREDENTIALS, settings)?;
-                let amazon = self.amazon(bucket, settings)?.with_http_connector(connector);
-                Box::new(amazon.with_retry(retry).build().map_err(unusable)?)
+                let amazon = self.s3_builder(bucket, settings)?.with_http_connector(connector);
+                Box::new(amazon.with_retry(retry).build().map_err(to_setting_error)?)
             }
             "gs" => {
                 self.require_credentials(GOOGLE_CREDENTIALS, settings)?;
-                let google = self.apply("GOOGLE_", GoogleCloudStorageBuilder::with_config);
+                let google =
+                    self.builder_from_variables("GOOGLE_", GoogleCloudStorageBuilder::with_config);
                 let google = google.with_bucket_name(bucket).with_http_connector(connector);
-                Box::new(google.with_retry(retry).build().map_err(unusable)?)
+                Box::new(google.with_retry(retry).build().map_err(to_setting_error)?)
             }
             "az" => {
                 self.require_credentials(AZURE_CREDENTIALS, settings)?;
                 if self.get("AZURE_STORAGE_ACCOUNT_NAME").is_none() {
                     return Err(("backup_to", "needs AZURE_STORAGE_ACCOUNT_NAME, too".to_owned()));
                 }
-                let azure = self.apply("AZURE_", MicrosoftAzureBuilder::with_config);
+                let azure =
+                    self.builder_from_variables("AZURE_", MicrosoftAzureBuilder::with_config);
                 let azure = azure.with_container_name(bucket).with_http_connector(connector);
-                Box::new(azure.with_retry(retry).build().map_err(unusable)?)
+                Box::new(azure.with_retry(retry).build().map_err(to_setting_error)?)
             }
             _ => return Err(("backup_to", INVALID_BUCKET_MESSAGE.to_owned())),
         })
     }
 
-    fn amazon(&self, bucket: &str, settings: &BackupSettings) -> Result<AmazonS3Builder, Fault> {
+    fn s3_builder(
+        &self,
+        bucket: &str,
+        settings: &BackupSettings,
+    ) -> Result<AmazonS3Builder, InvalidSetting> {
         for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"] {
             if self.get(name).is_some_and(|value| !is_header_safe(value)) {
                 return Err(("backup_to", format!("names a bucket, but {name} is not one word")));
@@ -130,14 +137,16 @@ impl Environment {
             return Err(("backup_s3_region", format!("is {region:?}: write it like eu-central-1")));
         }
 
-        let mut amazon = self.apply("AWS_", AmazonS3Builder::with_config);
+        let mut amazon = self.builder_from_variables("AWS_", AmazonS3Builder::with_config);
         // Google Cloud Storage and some others don't support bulk deletes.
         amazon = amazon.with_bucket_name(bucket).with_region(region).with_disable_bulk_delete(true);
 
         let variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
         let endpoint = self.setting_or_variable(&settings.s3_endpoint, &variables);
         amazon = match endpoint {
-            Some(url) if is_endpoint(url) => amazon.with_config(AmazonS3ConfigKey::S3Endpoint, url),
+            Some(url) if is_valid_endpoint(url) => {
+                amazon.with_config(AmazonS3ConfigKey::S3Endpoint, url)
+            }
             Some(_) => {
                 let problem =
                     "or AWS_ENDPOINT_URL is invalid: write https://HOST or https://HOST:PORT";
@@ -172,7 +181,7 @@ impl Environment {
         &self,
         credentials: Credentials,
         settings: &BackupSettings,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), InvalidSetting> {
         if settings.machine_role || credentials.iter().any(|names| self.has_all(names)) {
             return Ok(());
         }
@@ -186,7 +195,11 @@ impl Environment {
     }
 
     /// Creates a builder, and configures it from the supported variables that start with `prefix`.
-    fn apply<B: Default, K: FromStr>(&self, prefix: &str, set: fn(B, K, String) -> B) -> B {
+    fn builder_from_variables<B: Default, K: FromStr>(
+        &self,
+        prefix: &str,
+        set: fn(B, K, String) -> B,
+    ) -> B {
         let matching = self.0.iter().filter(|(name, _)| name.starts_with(prefix));
         let known = matching
             .filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)));
@@ -212,7 +225,7 @@ pub(super) fn is_header_safe(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-fn is_endpoint(url: &str) -> bool {
+fn is_valid_endpoint(url: &str) -> bool {
     let is_http = |uri: Uri| matches!(uri.scheme_str(), Some("http" | "https"));
     url.parse().is_ok_and(is_http) && !url.contains(['@', '?', '#'])
 }

@@ -48,7 +48,7 @@ impl Connector {
         let (head, body) = self.0.send(request.map(Body::new)).await?.into_parts();
         let body = if head.status.is_success() {
             let body = Limited::new(body, if is_backup { usize::MAX } else { RESPONSE_BYTES_MAX });
-            HttpResponseBody::new(body.map_err(interrupted))
+            HttpResponseBody::new(body.map_err(interrupted_error))
         } else {
             let message = redact_text(&parse_error_body(&read_excerpt(body).await), &secrets);
             format!("{server} answers {}: {message}", head.status).into()
@@ -57,15 +57,15 @@ impl Connector {
     }
 }
 
-fn interrupted(error: Box<dyn std::error::Error + Send + Sync>) -> HttpError {
+fn interrupted_error(error: Box<dyn std::error::Error + Send + Sync>) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Interrupted, error)
 }
 
 /// Extracts the code and message from a cloud's XML error. Returns other text unchanged.
 fn parse_error_body(text: &str) -> String {
     let element = |tag| text.split_once(tag)?.1.split('<').next();
-    let found: Vec<_> = ["<Code>", "<Message>"].into_iter().filter_map(element).collect();
-    if found.is_empty() { text.to_owned() } else { found.join(": ") }
+    let parts: Vec<_> = ["<Code>", "<Message>"].into_iter().filter_map(element).collect();
+    if parts.is_empty() { text.to_owned() } else { parts.join(": ") }
 }
 
 impl HttpConnector for Connector {

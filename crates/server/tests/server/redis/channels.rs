@@ -29,19 +29,19 @@ async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
     .await;
 
     // A subscribed connection can't run ordinary commands such as `GET`.
-    let events = ("PSUBSCRIBE __keyevent@*", "[psubscribe __keyevent@* 2]");
+    let subscribe_to_events = ("PSUBSCRIBE __keyevent@*", "[psubscribe __keyevent@* 2]");
     listener
         .assert_replies(&[
             ("SUBSCRIBE news", "[subscribe news 1]"),
-            events,
+            subscribe_to_events,
             ("GET a", "-ERR Can't"),
         ])
         .await;
 
     // Cause messages and key events from commands, from a script, and by expiry.
-    let release = "redis.call('DEL', 'lock') return redis.call('PUBLISH', 'news', 'free')";
+    let unlock_script = "redis.call('DEL', 'lock') return redis.call('PUBLISH', 'news', 'free')";
     app.assert_replies(&[("SET lock me", "OK"), ("PUBLISH news taken", "1")]).await;
-    assert_eq!(app.execute(&["EVAL", release, "0"]).await, "1");
+    assert_eq!(app.execute(&["EVAL", unlock_script, "0"]).await, "1");
     app.assert_replies(&[("SET brief 1 PX 1", "OK"), ("PUBSUB NUMSUB news", "[news 1]")]).await;
 
     for expected in [
@@ -62,7 +62,7 @@ async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_subscriber_that_does_not_read_is_disconnected_and_the_other_misses_nothing() {
+async fn stalled_subscriber_is_disconnected_while_a_reading_subscriber_gets_every_message() {
     let rig = Rig::start().await;
     let mut app = Redis::log_in(&rig).await;
     let mut subscribers = [Redis::log_in(&rig).await, Redis::log_in(&rig).await];
@@ -73,9 +73,9 @@ async fn a_subscriber_that_does_not_read_is_disconnected_and_the_other_misses_no
     // Only the first subscriber reads. Publish until the node disconnects the second one.
     for number in 0.. {
         let text = format!("{number}{}", "x".repeat(400_000));
-        let receivers = app.execute(&["PUBLISH", "news", &text]).await;
+        let receiver_count = app.execute(&["PUBLISH", "news", &text]).await;
         assert!(subscribers[0].read_reply().await == format!("[message news {text}]"), "{number}");
-        if receivers == "1" {
+        if receiver_count == "1" {
             break;
         }
         assert!(number < 200, "the stalled subscriber was never disconnected");

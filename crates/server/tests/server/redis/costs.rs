@@ -2,14 +2,14 @@
 
 use serde_json::json;
 
-use super::{Redis, command};
+use super::{Redis, encode_command};
 use crate::rig::{Rig, TENANT};
 use crate::web;
 
 /// Runs the commands in `lines` as one transaction, and returns the reply to `EXEC`.
 async fn run_transaction(redis: &mut Redis, lines: impl Iterator<Item = String>) -> String {
-    let mut commands = vec![command(&["MULTI"])];
-    commands.extend(lines.map(|line| command(&line.split(' ').collect::<Vec<_>>())));
+    let mut commands = vec![encode_command(&["MULTI"])];
+    commands.extend(lines.map(|line| encode_command(&line.split(' ').collect::<Vec<_>>())));
     redis.send(&commands.concat()).await;
 
     // Skip the `OK` and `QUEUED` replies.
@@ -41,7 +41,7 @@ async fn a_transaction_that_copies_too_much_is_refused_but_a_pipeline_goes_throu
     assert_eq!(refusal_count(&rig, TENANT, "WORK_MAX").await, 1);
 
     // Each command of a pipeline has its own budget.
-    let copies = (0..50).map(|number| command(&["COPY", "template", &number.to_string()]));
+    let copies = (0..50).map(|number| encode_command(&["COPY", "template", &number.to_string()]));
     redis.send(&copies.collect::<Vec<_>>().concat()).await;
     for _ in 0..50 {
         assert_eq!(redis.read_reply().await, "1");
@@ -93,7 +93,7 @@ async fn commands_beyond_the_entry_budget_are_deferred_and_applied_once() {
     }
 
     for redis in &mut connections {
-        redis.send(&command(&["APPEND", "text", "y"])).await;
+        redis.send(&encode_command(&["APPEND", "text", "y"])).await;
     }
 
     // Each `APPEND` returns a different length if it was applied exactly once.
@@ -107,22 +107,22 @@ async fn commands_beyond_the_entry_budget_are_deferred_and_applied_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn refusals_for_size_are_counted_by_tenant_and_limit_at_every_protocol() {
+async fn oversized_requests_are_counted_by_tenant_and_limit_for_every_protocol() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
 
     // Redis protocol: a single command, then a transaction.
-    let large = "x".repeat(300_000);
-    assert!(redis.execute(&["SET", "session", &large]).await.starts_with("-ERR"));
+    let large_value = "x".repeat(300_000);
+    assert!(redis.execute(&["SET", "session", &large_value]).await.starts_with("-ERR"));
     let exec_reply =
-        run_transaction(&mut redis, [format!("SET session {large}")].into_iter()).await;
+        run_transaction(&mut redis, [format!("SET session {large_value}")].into_iter()).await;
     assert!(exec_reply.starts_with("[-ERR"), "{exec_reply}");
     assert_eq!(refusal_count(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 2);
 
     // The refusal is counted even if a script catches the error.
     let error_ignoring_script =
         "redis.pcall('SET', 'session', ARGV[1]) redis.pcall('GET', 'other') return 1";
-    assert_eq!(redis.execute(&["EVAL", error_ignoring_script, "0", &large]).await, "1");
+    assert_eq!(redis.execute(&["EVAL", error_ignoring_script, "0", &large_value]).await, "1");
     assert_eq!(refusal_count(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 3);
 
     assert!(redis.execute(&["SRANDMEMBER", "set", "-99999999"]).await.starts_with("-ERR"));
@@ -130,8 +130,9 @@ async fn refusals_for_size_are_counted_by_tenant_and_limit_at_every_protocol() {
 
     // JSON over HTTP.
     let path = "/v1/RevocationService/RevokeWhere";
-    let long = json!({"tenant": TENANT, "subject": "alice", "reason": &large[..1_000]});
-    assert_eq!(web::call(rig.addr, path, &long).await.status, 400);
+    let long_reason_request =
+        json!({"tenant": TENANT, "subject": "alice", "reason": &large_value[..1_000]});
+    assert_eq!(web::call(rig.addr, path, &long_reason_request).await.status, 400);
     assert_eq!(refusal_count(&rig, TENANT, "reason").await, 1);
 
     // gRPC: the request is refused before it is decoded, so its tenant is unknown.

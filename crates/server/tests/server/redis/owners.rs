@@ -3,7 +3,7 @@
 
 use jeton_wire::pb::v1;
 
-use super::{Redis, command};
+use super::{Redis, encode_command};
 use crate::rig::{Rig, TENANT, config, name, with_deadline};
 use crate::web;
 
@@ -25,9 +25,10 @@ async fn start(entries: &[&str]) -> (Rig, Redis) {
 async fn revoke(rig: &Rig, dry_run: bool) -> u64 {
     let tenant = TENANT.to_owned();
     let subject = "alice".to_owned();
-    let revoke =
+    let revoke_request =
         v1::RevokeWhereRequest { tenant, request: name(7), subject, dry_run, ..Default::default() };
-    let response = rig.revocations().revoke_where(with_deadline(revoke)).await.expect("a response");
+    let response =
+        rig.revocations().revoke_where(with_deadline(revoke_request)).await.expect("a response");
     let matched = response.into_inner().matched.expect("a count");
     assert!(matched.others_exact);
     matched.redis_keys
@@ -88,7 +89,7 @@ async fn a_late_save_does_not_undo_the_apps_logout_even_in_the_same_pipeline() {
     {
         let save = ["SET", logout[1], ALICE];
         assert_eq!(redis.execute(&save).await, "OK");
-        redis.send(&[command(logout), command(&save)].concat()).await;
+        redis.send(&[encode_command(logout), encode_command(&save)].concat()).await;
         redis.read_reply().await;
         assert_eq!(redis.read_reply().await, "OK");
         assert_eq!(redis.execute(&["GET", logout[1]]).await, remaining_value);
@@ -100,8 +101,10 @@ async fn a_late_save_does_not_undo_the_apps_logout_even_in_the_same_pipeline() {
     assert_eq!(redis.execute(&["GET", "s:3"]).await, ALICE, "her next login works");
 
     // Repeat the logout and the late save with scripts.
-    let logout = command(&["EVAL", "return redis.call('DEL', KEYS[1])", "1", "s:3"]);
-    redis.send(&[logout, command(&["EVAL", SET_SCRIPT, "1", "s:3", "s:3", ALICE])].concat()).await;
+    let logout = encode_command(&["EVAL", "return redis.call('DEL', KEYS[1])", "1", "s:3"]);
+    redis
+        .send(&[logout, encode_command(&["EVAL", SET_SCRIPT, "1", "s:3", "s:3", ALICE])].concat())
+        .await;
     assert_eq!([redis.read_reply().await, redis.read_reply().await], ["1", "OK"]);
     assert_eq!(redis.execute(&["GET", "s:3"]).await, "nil");
     rig.stop().await;
@@ -119,8 +122,10 @@ async fn only_the_writes_of_a_suspended_user_are_refused() {
 
     // In a pipeline, only alice's writes fail.
     let sessions = [BOB, BOB, ALICE, BOB, ALICE, BOB];
-    let sets =
-        sessions.iter().enumerate().map(|(n, session)| command(&["SET", &n.to_string(), session]));
+    let sets = sessions
+        .iter()
+        .enumerate()
+        .map(|(n, session)| encode_command(&["SET", &n.to_string(), session]));
     redis.send(&sets.collect::<Vec<_>>().concat()).await;
     for session in sessions {
         let reply = redis.read_reply().await;
@@ -136,7 +141,14 @@ async fn only_the_writes_of_a_suspended_user_are_refused() {
 
     for (number, (client, session)) in clients.iter_mut().enumerate() {
         client
-            .send(&command(&["EVAL", SET_SCRIPT, "1", "same", &format!("s{number}"), session]))
+            .send(&encode_command(&[
+                "EVAL",
+                SET_SCRIPT,
+                "1",
+                "same",
+                &format!("s{number}"),
+                session,
+            ]))
             .await;
     }
 

@@ -6,14 +6,14 @@ use jeton_wire::pb::admin_v1 as admin;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
-use super::{Redis, command};
+use super::{Redis, encode_command};
 use crate::rig::{Rig, TEST_TIMEOUT, id, with_deadline};
 
 const OTHER_TENANT: &str = "other";
 const ENDLESS_SCRIPT: &str = "redis.call('SET', KEYS[1], 'changed') while true do end";
 const UNLOCK_SCRIPT: &str = "return redis.call('DEL', KEYS[1])";
 
-async fn with_two_tenants() -> Rig {
+async fn start_with_two_tenants() -> Rig {
     let rig = Rig::start().await;
     let tenant = OTHER_TENANT.to_owned();
     let request_id = id(251);
@@ -22,16 +22,16 @@ async fn with_two_tenants() -> Rig {
     rig
 }
 
-async fn log_in_as_other(rig: &Rig) -> Redis {
+async fn log_in_to_other_tenant(rig: &Rig) -> Redis {
     let mut redis = Redis::connect(rig).await;
     assert_eq!(redis.execute(&["AUTH", OTHER_TENANT, "any"]).await, "OK");
     redis
 }
 
 /// Sends `MULTI`, and then queues the command `args` the given number of times.
-async fn queue(redis: &mut Redis, args: &[&str], times: usize) {
+async fn queue_in_transaction(redis: &mut Redis, args: &[&str], times: usize) {
     redis.assert_replies(&[("MULTI", "OK")]).await;
-    redis.send(&command(args).repeat(times)).await;
+    redis.send(&encode_command(args).repeat(times)).await;
     for _ in 0..times {
         assert_eq!(redis.read_reply().await, "QUEUED");
     }
@@ -44,7 +44,7 @@ async fn a_script_or_transaction_beyond_its_budget_changes_nothing() {
 
     // Each script writes a key, and fills the table `t` with 100 references to a 4 MB string. Its
     // tail then exceeds one limit, which must roll the write back.
-    let large = "redis.call('SET', 'a', 1) local s, t = ('x'):rep(4000):rep(1000), {} \
+    let script_head = "redis.call('SET', 'a', 1) local s, t = ('x'):rep(4000):rep(1000), {} \
                  for i = 1, 100 do t[i] = s end";
     for (script_tail, limit) in [
         ("return redis.pcall('exists', unpack(t))", "SCRIPT_COMMAND_BYTES_MAX"),
@@ -52,23 +52,23 @@ async fn a_script_or_transaction_beyond_its_budget_changes_nothing() {
         ("return t", "SCRIPT_ANSWER_BYTES_MAX"),
         ("for i = 1, 9 do redis.pcall('set', i, s:sub(1, 1e5)) end", "SCRIPT_WRITTEN_BYTES_MAX"),
     ] {
-        let refused = redis.execute(&["EVAL", &format!("{large} {script_tail}"), "0"]).await;
-        assert!(refused.starts_with("-ERR") && refused.contains(limit), "{script_tail}: {refused}");
+        let reply = redis.execute(&["EVAL", &format!("{script_head} {script_tail}"), "0"]).await;
+        assert!(reply.starts_with("-ERR") && reply.contains(limit), "{script_tail}: {reply}");
         redis.assert_replies(&[("DBSIZE", "0")]).await;
     }
 
     // The scripts of a transaction share one budget. Each of these 20 scripts returns 1 MB, which
     // would be allowed for a single script.
-    let megabyte = "redis.call('INCR', 'a') return ('x'):rep(1000):rep(1000)";
-    queue(&mut redis, &["EVAL", megabyte, "0"], 20).await;
+    let megabyte_script = "redis.call('INCR', 'a') return ('x'):rep(1000):rep(1000)";
+    queue_in_transaction(&mut redis, &["EVAL", megabyte_script, "0"], 20).await;
     redis
         .assert_replies(&[("SET b 1", "QUEUED"), ("EXEC", "-ERR the script returns more than")])
         .await;
     redis.assert_replies(&[("DBSIZE", "0")]).await;
 
     // As in Redis, writes are not rolled back when the script itself raises an error.
-    let failed = redis.execute(&["EVAL", "redis.call('SET', 'a', 1) error('no')", "0"]).await;
-    assert_eq!(failed, "-ERR user_script:1: no");
+    let error_reply = redis.execute(&["EVAL", "redis.call('SET', 'a', 1) error('no')", "0"]).await;
+    assert_eq!(error_reply, "-ERR user_script:1: no");
     redis.assert_replies(&[("GET a", "1")]).await;
     rig.stop().await;
 }
@@ -81,35 +81,40 @@ async fn a_transaction_may_call_a_large_script_many_times() {
     // A Lua comment pads the script to 400 kB.
     let text = format!("return redis.call('INCR', KEYS[1]) --{}", "-".repeat(400_000));
     let digest = redis.execute(&["SCRIPT", "LOAD", &text]).await;
-    queue(&mut redis, &["EVALSHA", &digest, "1", "hits"], 1_000).await;
+    queue_in_transaction(&mut redis, &["EVALSHA", &digest, "1", "hits"], 1_000).await;
     assert!(redis.execute(&["EXEC"]).await.ends_with(" 999 1000]"));
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_scripts_of_one_tenant_wait_with_a_deadline_and_delay_no_other_tenant() {
-    let rig = with_two_tenants().await;
+async fn queued_slow_scripts_time_out_and_do_not_delay_other_tenants() {
+    let rig = start_with_two_tenants().await;
     let mut acme = Redis::log_in(&rig).await;
 
     // The other tenant floods the node with endless scripts.
-    let mut slow = FuturesUnordered::new();
+    let mut pending_replies = FuturesUnordered::new();
     for number in 0..60 {
-        let mut other = log_in_as_other(&rig).await;
-        queue(&mut other, &["EVAL", ENDLESS_SCRIPT, "1", &(number % 20).to_string()], 50).await;
-        other.send(&command(&["EXEC"])).await;
-        slow.push(async move { other.read_reply().await });
+        let mut other = log_in_to_other_tenant(&rig).await;
+        queue_in_transaction(
+            &mut other,
+            &["EVAL", ENDLESS_SCRIPT, "1", &(number % 20).to_string()],
+            50,
+        )
+        .await;
+        other.send(&encode_command(&["EXEC"])).await;
+        pending_replies.push(async move { other.read_reply().await });
     }
 
     // Each of those transactions fails, while the scripts of `acme` keep running.
-    let mut timed_out = 0;
-    while let Some(refused) = slow.next().await {
-        timed_out += usize::from(refused.starts_with("-TRYAGAIN the script has waited 5 s"));
-        assert!(refused.starts_with('-') && refused.contains("(SCRIPT_"), "{refused}");
+    let mut timeout_count = 0;
+    while let Some(reply) = pending_replies.next().await {
+        timeout_count += usize::from(reply.starts_with("-TRYAGAIN the script has waited 5 s"));
+        assert!(reply.starts_with('-') && reply.contains("(SCRIPT_"), "{reply}");
         assert_eq!(acme.execute(&["EVAL", "return 1", "1", "0"]).await, "1");
     }
 
-    assert!(timed_out > 0);
-    log_in_as_other(&rig).await.assert_replies(&[("DBSIZE", "0")]).await;
+    assert!(timeout_count > 0);
+    log_in_to_other_tenant(&rig).await.assert_replies(&[("DBSIZE", "0")]).await;
     rig.stop().await;
 }
 
@@ -118,14 +123,14 @@ async fn disconnect_lets_quick_scripts_finish_and_aborts_a_slow_script() {
     let rig = Rig::start().await;
     let mut observer = Redis::log_in(&rig).await;
     observer.assert_replies(&[("MSET a 1 b 1 c 1 d 1", "OK")]).await;
-    let eval = |text, key| command(&["EVAL", text, "1", key]);
+    let eval = |text, key| encode_command(&["EVAL", text, "1", key]);
 
     // Quick scripts still run if the client disconnects right after sending them.
     let mut closing = Redis::log_in(&rig).await;
     closing.send(&[eval(UNLOCK_SCRIPT, "a"), eval(UNLOCK_SCRIPT, "b")].concat()).await;
     drop(closing);
-    let released = async { while observer.execute(&["EXISTS", "a", "b"]).await != "0" {} };
-    timeout(TEST_TIMEOUT, released).await.expect("both locks are released");
+    let wait_for_unlock = async { while observer.execute(&["EXISTS", "a", "b"]).await != "0" {} };
+    timeout(TEST_TIMEOUT, wait_for_unlock).await.expect("both locks are released");
 
     // This client closes only its sending side, so it can still read the replies.
     let mut half_closed = Redis::log_in(&rig).await;
@@ -139,8 +144,8 @@ async fn disconnect_lets_quick_scripts_finish_and_aborts_a_slow_script() {
 
     // The first script finishes, the endless one is aborted, and the third never runs.
     assert_eq!(half_closed.read_reply().await, "1");
-    let stopped = half_closed.read_reply().await;
-    assert!(stopped.contains("its client has closed the connection"), "{stopped}");
+    let abort_reply = half_closed.read_reply().await;
+    assert!(abort_reply.contains("its client has closed the connection"), "{abort_reply}");
     assert_eq!(half_closed.read_reply().await, "(closed)");
     observer.assert_replies(&[("MGET c d", "[nil 1]")]).await;
     rig.stop().await;
@@ -148,9 +153,9 @@ async fn disconnect_lets_quick_scripts_finish_and_aborts_a_slow_script() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tenants_do_not_share_scripts() {
-    let rig = with_two_tenants().await;
+    let rig = start_with_two_tenants().await;
     let mut acme = Redis::log_in(&rig).await;
-    let mut other = log_in_as_other(&rig).await;
+    let mut other = log_in_to_other_tenant(&rig).await;
     let digest = acme.execute(&["SCRIPT", "LOAD", "return 7"]).await;
     let exists = format!("SCRIPT EXISTS {digest}");
     let call = format!("EVALSHA {digest} 0");
@@ -168,7 +173,7 @@ async fn tenants_do_not_share_scripts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_pinned_by_connections_is_limited_per_tenant() {
-    let rig = with_two_tenants().await;
+    let rig = start_with_two_tenants().await;
     let mut acme = Redis::log_in(&rig).await;
 
     // A connection's name stays in memory, so its length is limited.
@@ -181,27 +186,29 @@ async fn memory_pinned_by_connections_is_limited_per_tenant() {
     // Open such transactions until the tenant reaches its limit.
     let text = format!("return 1 --{}", "-".repeat(450_000));
     let digest = acme.execute(&["SCRIPT", "LOAD", &text]).await;
-    let mut open = Vec::new();
-    let refused = loop {
+    let mut open_transactions = Vec::new();
+    let refusal = loop {
         let mut redis = Redis::log_in(&rig).await;
         redis.assert_replies(&[("MULTI", "OK")]).await;
         match redis.execute(&["EVALSHA", &digest, "0"]).await {
-            queued if queued == "QUEUED" && open.len() < 400 => open.push(redis),
+            queued if queued == "QUEUED" && open_transactions.len() < 400 => {
+                open_transactions.push(redis)
+            }
             refused => break refused,
         }
     };
-    assert!(refused.contains("PINNED_BYTES_MAX"), "{refused}");
+    assert!(refusal.contains("PINNED_BYTES_MAX"), "{refusal}");
 
     // Small requests and other tenants are not affected.
     acme.assert_replies(&[("SET small 1", "OK")]).await;
-    let mut other = log_in_as_other(&rig).await;
+    let mut other = log_in_to_other_tenant(&rig).await;
     assert_eq!(other.execute(&["EVAL", &text, "0"]).await, "1");
     // A large request counts towards the limit until after its reply is sent. One more round trip
     // ensures that the node has released that memory.
     other.assert_replies(&[("PING", "PONG")]).await;
 
     // Discarding one transaction frees enough memory for the script.
-    open[0].assert_replies(&[("DISCARD", "OK")]).await;
+    open_transactions[0].assert_replies(&[("DISCARD", "OK")]).await;
     assert_eq!(acme.execute(&["EVALSHA", &digest, "0"]).await, "1");
     rig.stop().await;
 }

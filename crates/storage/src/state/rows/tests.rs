@@ -13,8 +13,8 @@ use super::*;
 use crate::disk::MemDisk;
 use crate::state::{Marker, State, StateOptions};
 
-const WARM: u8 = 0x40;
-const COLD: u8 = COLD_KINDS[0];
+const WARM_KIND: u8 = 0x40;
+const COLD_KIND: u8 = COLD_KINDS[0];
 
 /// A state and its expected rows.
 struct Model {
@@ -66,14 +66,14 @@ impl Model {
         self.state.layers().rows().table().bytes()
     }
 
-    fn in_memory(&self, kind: u8) -> usize {
+    fn count_cached_rows(&self, kind: u8) -> usize {
         let is_in_memory = |key: Bytes| self.state.layers().get(&key, ReadMode::Memory).is_ok();
         (0..4_000).filter(|number| is_in_memory(key(kind, *number))).count()
     }
 
     /// Writes a random run of adjacent rows, then checks a random get and scan against the model.
     fn step(&mut self, random: &mut SmallRng) {
-        let kind = [WARM, COLD][random.random_range(0..2)];
+        let kind = [WARM_KIND, COLD_KIND][random.random_range(0..2)];
         let first = random.random_range(0..400);
         let put_probability = random.random();
         self.write((first..first + random.random_range(0..40)).map(|number| {
@@ -84,25 +84,27 @@ impl Model {
             )
         }));
 
-        let [probe, from] = [0; 2].map(|_| key(kind, random.random_range(0..400)));
+        let [lookup_key, from] = [0; 2].map(|_| key(kind, random.random_range(0..400)));
         assert!(
-            self.state.view().get(&probe).unwrap().as_ref() == self.rows.get(&probe),
-            "{probe:?}"
+            self.state.view().get(&lookup_key).unwrap().as_ref() == self.rows.get(&lookup_key),
+            "{lookup_key:?}"
         );
 
-        let found = self.state.view().scan(&from, &[0xff], 30).unwrap();
-        assert!(found.iter().map(|(key, value)| (key, value)).eq(self.rows.range(from..).take(30)));
+        let scanned = self.state.view().scan(&from, &[0xff], 30).unwrap();
+        assert!(
+            scanned.iter().map(|(key, value)| (key, value)).eq(self.rows.range(from..).take(30))
+        );
     }
 }
 
 #[test]
 fn uncached_rows_are_read_within_the_memory_limit() {
     let mut model = Model::new(256 << 10);
-    model.fill(WARM, Some(250));
+    model.fill(WARM_KIND, Some(250));
 
     for number in 0..4_000_u32 {
         // 2,473 is coprime to 4,000, so this visits every row once, in scattered order.
-        let key = key(WARM, (number * 2_473 % 4_000) as u16);
+        let key = key(WARM_KIND, (number * 2_473 % 4_000) as u16);
         assert_eq!(model.state.view().get(&key).unwrap().as_ref(), model.rows.get(&key));
         assert!(model.table_bytes() < 300 << 10, "{}", model.table_bytes());
     }
@@ -111,7 +113,7 @@ fn uncached_rows_are_read_within_the_memory_limit() {
 #[test]
 fn reading_each_cold_row_once_does_not_fill_the_memory() {
     let mut model = Model::new(1 << 30);
-    model.fill(COLD, Some(250));
+    model.fill(COLD_KIND, Some(250));
 
     for (key, value) in &model.rows {
         assert_eq!(model.state.view().get(key).unwrap().as_ref(), Some(value));
@@ -121,15 +123,15 @@ fn reading_each_cold_row_once_does_not_fill_the_memory() {
 
 #[test]
 fn large_values_evict_small_rows_even_if_recently_used() {
-    const LARGE: u8 = 0x43;
+    const LARGE_KIND: u8 = 0x43;
     let mut model = Model::new(1 << 20);
-    model.write((0..8).map(|number| (key(LARGE, number), Some(400 << 10))));
-    model.fill(WARM, Some(250));
+    model.write((0..8).map(|number| (key(LARGE_KIND, number), Some(400 << 10))));
+    model.fill(WARM_KIND, Some(250));
     // The scan loads the small rows, and marks them as recently used.
-    model.state.view().scan(&[WARM], &[COLD], 4_000).unwrap();
+    model.state.view().scan(&[WARM_KIND], &[COLD_KIND], 4_000).unwrap();
 
     for number in 0..8 {
-        assert!(model.state.view().get(&key(LARGE, number)).unwrap().is_some());
+        assert!(model.state.view().get(&key(LARGE_KIND, number)).unwrap().is_some());
         assert!(model.table_bytes() < 3 << 19, "{}", model.table_bytes());
     }
 }
@@ -137,11 +139,11 @@ fn large_values_evict_small_rows_even_if_recently_used() {
 #[test]
 fn space_reserved_for_next_base_includes_rows_removed_after_checkpoint() {
     let mut model = Model::new(1 << 30);
-    model.write([(key(WARM, 0), Some(100_000))].into_iter());
+    model.write([(key(WARM_KIND, 0), Some(100_000))].into_iter());
 
     // The row is removed after the freeze, so the checkpoint and the next base still contain it.
     model.state.inner.layers.write().freeze();
-    model.write([(key(WARM, 0), None)].into_iter());
+    model.write([(key(WARM_KIND, 0), None)].into_iter());
     model.state.checkpoint(&|_| Ok(())).unwrap();
     assert!(model.state.reserved_disk_bytes().load(Ordering::Relaxed) > 100_000);
 
@@ -152,21 +154,27 @@ fn space_reserved_for_next_base_includes_rows_removed_after_checkpoint() {
 #[test]
 fn new_base_evicts_only_cold_rows_and_removals() {
     let mut model = Model::new(1 << 30);
-    model.fill(COLD, Some(250));
-    assert!(model.in_memory(COLD) < 200);
+    model.fill(COLD_KIND, Some(250));
+    assert!(model.count_cached_rows(COLD_KIND) < 200);
 
     // Warm rows stay cached across new base files, without a second copy.
     for len in [200, 250] {
-        model.fill(WARM, Some(len));
-        assert_eq!(model.in_memory(WARM), 4_000);
+        model.fill(WARM_KIND, Some(len));
+        assert_eq!(model.count_cached_rows(WARM_KIND), 4_000);
         assert!(model.table_bytes() < 4_000 * len * 3 / 2, "{}", model.table_bytes());
     }
 
     // Read half of the cold rows, and remove all warm rows.
-    model.state.view().scan(&key(COLD, 0), &[0xff], 2_000).unwrap();
-    model.fill(WARM, None);
-    assert!((1_900..2_300).contains(&model.in_memory(COLD)), "recently read cold rows must stay cached");
-    assert_eq!(model.state.layers().rows().table().range((&[WARM], Some(&[COLD]))).count(), 0);
+    model.state.view().scan(&key(COLD_KIND, 0), &[0xff], 2_000).unwrap();
+    model.fill(WARM_KIND, None);
+    assert!(
+        (1_900..2_300).contains(&model.count_cached_rows(COLD_KIND)),
+        "recently read cold rows must stay cached"
+    );
+    assert_eq!(
+        model.state.layers().rows().table().range((&[WARM_KIND], Some(&[COLD_KIND]))).count(),
+        0
+    );
 }
 
 #[test]
@@ -201,10 +209,10 @@ fn reads_match_model_during_concurrent_eviction_and_base_builds() {
     std::thread::scope(|scope| {
         scope.spawn(|| repeat(|state| drop(state.checkpoint(&|_| Ok(())).unwrap())));
         scope.spawn(|| repeat(|state| drop(state.build_base().unwrap())));
-        scope.spawn(|| repeat(|state| drop(state.view().scan(&[WARM], &[0xff], 99).unwrap())));
+        scope.spawn(|| repeat(|state| drop(state.view().scan(&[WARM_KIND], &[0xff], 99).unwrap())));
 
-        let stepped = scope.spawn(|| (0..1_000).for_each(|_| model.step(&mut random))).join();
+        let result = scope.spawn(|| (0..1_000).for_each(|_| model.step(&mut random))).join();
         is_done.store(true, Ordering::Relaxed);
-        stepped.unwrap();
+        result.unwrap();
     });
 }

@@ -91,7 +91,7 @@ impl Database {
 
         let db = self.db().clone();
         let mut digest = self.digest();
-        let outcome = with_timeout(WRITE_TIMEOUT, move || {
+        let result = with_timeout(WRITE_TIMEOUT, move || {
             for (key, value) in batch.rows {
                 let replaced = match &value {
                     Some(value) => db.insert(&key, &value[..])?,
@@ -106,7 +106,7 @@ impl Database {
             Ok(digest)
         });
 
-        *self.digest.lock() = outcome.inspect_err(|error| self.fail(error.to_string()))?;
+        *self.digest.lock() = result.inspect_err(|error| self.record_failure(error.to_string()))?;
         Ok(())
     }
 
@@ -114,13 +114,13 @@ impl Database {
     pub(super) fn read<T>(&self, read: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(|| read(self.db()))) {
             Ok(Ok(value)) => return Some(value),
-            Ok(Err(error)) => self.fail(error.to_string()),
-            Err(_) => self.fail("sled panicked".to_owned()),
+            Ok(Err(error)) => self.record_failure(error.to_string()),
+            Err(_) => self.record_failure("sled panicked".to_owned()),
         }
         None
     }
 
-    fn fail(&self, failure: String) {
+    fn record_failure(&self, failure: String) {
         if self.failure.set(failure).is_ok() {
             // Works around a race in sled. It wakes its waiting threads before it records a failed
             // write, so a reader may miss the error and go back to sleep forever. A flush detects

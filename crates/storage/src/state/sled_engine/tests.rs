@@ -42,14 +42,15 @@ impl Node {
     /// Applies a log entry that sets the numbered rows to `value`, or removes them if it is `None`.
     /// Like the state machine, it updates the digest from the old values that it reads.
     fn write(&mut self, numbers: impl Iterator<Item = u16>, value: Option<&'static [u8]>) {
-        let (index, mut rows) = self.state.marker().map_or((0, 0), |last| (last.index, last.rows));
+        let (index, mut digest) =
+            self.state.marker().map_or((0, 0), |last| (last.index, last.rows));
         let mut changes = self.state.begin().unwrap();
 
         for key in numbers.map(key) {
             let old = changes.get(&key).unwrap();
-            rows = rows.wrapping_sub(old.map_or(0, |old| row_digest(&key, &old)));
+            digest = digest.wrapping_sub(old.map_or(0, |old| row_digest(&key, &old)));
             if let Some(value) = value {
-                rows = rows.wrapping_add(row_digest(&key, value));
+                digest = digest.wrapping_add(row_digest(&key, value));
                 changes.put(key.clone(), value.to_vec());
                 self.model.insert(key.into(), value.into());
             } else {
@@ -58,7 +59,7 @@ impl Node {
             }
         }
 
-        changes.commit(Marker { index: index + 1, rows, opaque: Bytes::new() });
+        changes.commit(Marker { index: index + 1, rows: digest, opaque: Bytes::new() });
     }
 
     fn checkpoint(&self) {
@@ -83,7 +84,7 @@ impl Node {
     }
 
     /// Overwrites row 7 directly in sled, without updating any digest.
-    fn plant_wrong_row(&self) {
+    fn corrupt_row_in_sled(&self) {
         self.database().read(|db| db.insert(key(7), "wrong")).unwrap();
     }
 
@@ -177,20 +178,20 @@ fn sealed_database_of_an_older_state_is_not_used() {
 }
 
 #[test]
-fn wrong_row_is_found_at_the_next_start() {
+fn corrupt_row_is_detected_at_the_next_start() {
     let mut node = Node::new(Sled, 50);
-    node.plant_wrong_row();
+    node.corrupt_row_in_sled();
     node.state.close();
     assert!(node.restart(Sled).rebuilt);
     node.assert_served_by(Sled);
 }
 
 #[test]
-fn misread_row_makes_the_digests_of_two_engines_differ() {
+fn reading_a_corrupt_sled_row_causes_a_digest_mismatch() {
     let mut nodes = [Sled, Native].map(|engine| Node::new(engine, 50));
     assert_eq!(nodes[0].state.marker(), nodes[1].state.marker());
 
-    nodes[0].plant_wrong_row();
+    nodes[0].corrupt_row_in_sled();
     for node in &mut nodes {
         node.write(7..8, Some(b"the second value"));
         node.checkpoint();
@@ -201,10 +202,10 @@ fn misread_row_makes_the_digests_of_two_engines_differ() {
 }
 
 #[test]
-fn checkpoint_discards_a_database_with_a_wrong_digest() {
+fn checkpoint_discards_a_database_whose_digest_mismatches() {
     let mut node = Node::new(Sled, 50);
     node.write(7..8, None);
-    node.plant_wrong_row();
+    node.corrupt_row_in_sled();
 
     node.checkpoint();
     node.assert_served_by(Native);
@@ -234,7 +235,7 @@ fn reads_and_writes_continue_after_a_panic_or_a_full_disk() {
 }
 
 #[test]
-fn erased_bytes_leave_the_database_file_on_request_or_after_a_day() {
+fn erased_data_is_purged_from_sled_files_on_request_or_after_a_day() {
     const NAME: &[u8] = b"alice@example.com";
     let mut node = Node::new(Sled, 50);
     let path = node.state.sled_dir().join("db");
@@ -265,7 +266,7 @@ fn erased_bytes_leave_the_database_file_on_request_or_after_a_day() {
 }
 
 #[test]
-fn encryption_is_refused() {
+fn sled_engine_refuses_an_encrypted_disk() {
     let keyring = Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]));
     let disk = Arc::new(EncryptedDisk::new(Arc::new(MemDisk::new()), keyring));
     let dir = tempfile::tempdir().unwrap();

@@ -74,14 +74,14 @@ commands! {
     "del" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.all() }.into());
     "unlink" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.all() }.into());
     "type" 2 reads [1 1 1] |args| Ok(AnyCommand::Type { name: args.text()? }.into());
-    "ttl" 2 reads [1 1 1] |args| time_left(args, true);
-    "pttl" 2 reads [1 1 1] |args| time_left(args, false);
-    "expiretime" 2 reads [1 1 1] |args| end_time(args, true);
-    "pexpiretime" 2 reads [1 1 1] |args| end_time(args, false);
-    "expire" -3 writes [1 1 1] |args| set_end(args, "EX");
-    "pexpire" -3 writes [1 1 1] |args| set_end(args, "PX");
-    "expireat" -3 writes [1 1 1] |args| set_end(args, "EXAT");
-    "pexpireat" -3 writes [1 1 1] |args| set_end(args, "PXAT");
+    "ttl" 2 reads [1 1 1] |args| parse_ttl(args, true);
+    "pttl" 2 reads [1 1 1] |args| parse_ttl(args, false);
+    "expiretime" 2 reads [1 1 1] |args| parse_expire_time(args, true);
+    "pexpiretime" 2 reads [1 1 1] |args| parse_expire_time(args, false);
+    "expire" -3 writes [1 1 1] |args| parse_expire(args, "EX");
+    "pexpire" -3 writes [1 1 1] |args| parse_expire(args, "PX");
+    "expireat" -3 writes [1 1 1] |args| parse_expire(args, "EXAT");
+    "pexpireat" -3 writes [1 1 1] |args| parse_expire(args, "PXAT");
     "persist" 2 writes [1 1 1] |args| Ok(AnyCommand::Persist { name: args.text()? }.into());
     "rename" 3 writes [1 2 1] |args| rename(args, false);
     "renamenx" 3 writes [1 2 1] |args| rename(args, true);
@@ -104,15 +104,15 @@ fn publish(args: &mut Args<'_>, is_sharded: bool) -> Parsed {
     Ok(AnyCommand::Publish { message, receivers: 0 }.into())
 }
 
-fn time_left(args: &mut Args<'_>, in_seconds: bool) -> Parsed {
+fn parse_ttl(args: &mut Args<'_>, in_seconds: bool) -> Parsed {
     Ok(AnyCommand::TimeLeft { name: args.text()?, in_seconds }.into())
 }
 
-fn end_time(args: &mut Args<'_>, in_seconds: bool) -> Parsed {
+fn parse_expire_time(args: &mut Args<'_>, in_seconds: bool) -> Parsed {
     Ok(AnyCommand::EndTime { name: args.text()?, in_seconds }.into())
 }
 
-fn set_end(args: &mut Args<'_>, unit: &str) -> Parsed {
+fn parse_expire(args: &mut Args<'_>, unit: &str) -> Parsed {
     let name = args.text()?;
     // There is no minimum: a negative expiry is valid, and deletes the key.
     let end = args.expiry(unit, i64::MIN)?;

@@ -108,10 +108,10 @@ impl<'a> Args<'a> {
 
     /// Consumes the next argument if it equals `word`, ignoring case. Returns whether it did.
     pub(super) fn skip(&mut self, word: &str) -> bool {
-        let found =
+        let is_match =
             self.rest.first().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()));
-        self.rest = &self.rest[usize::from(found)..];
-        found
+        self.rest = &self.rest[usize::from(is_match)..];
+        is_match
     }
 
     /// Consumes the next argument if it is one of the `keywords`, and returns the value that is

@@ -89,8 +89,8 @@ commands! {
     };
 }
 
-fn parse_combine(args: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
-    let into = if stores { Some(args.text()?) } else { None };
+fn parse_combine(args: &mut Args<'_>, how: Combination, has_destination: bool) -> Parsed {
+    let into = if has_destination { Some(args.text()?) } else { None };
     Ok(SetCommand::Combine { names: args.all(), how, into }.into())
 }
 

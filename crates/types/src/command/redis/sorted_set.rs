@@ -177,15 +177,15 @@ fn parse_rank(args: &mut Args<'_>, reverse: bool) -> Parsed {
     })
 }
 
-fn parse_combine(args: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
-    let into = if stores { Some(args.text()?) } else { None };
+fn parse_combine(args: &mut Args<'_>, how: Combination, has_destination: bool) -> Parsed {
+    let into = if has_destination { Some(args.text()?) } else { None };
     let mut weighted = Vec::from_iter(args.counted_names()?.into_iter().map(|name| (name, 1.0)));
 
     let mut aggregate = Aggregate::Sum;
     let mut with_scores = false;
     while let Some(option) = args.option() {
         match &*option {
-            "WITHSCORES" if !stores => with_scores = true,
+            "WITHSCORES" if !has_destination => with_scores = true,
             "WEIGHTS" if how != Combination::Difference => {
                 for (_, weight) in &mut weighted {
                     let invalid_weight = || RedisError::new("ERR weight value is not a float");
@@ -215,7 +215,7 @@ fn rank_span(args: &mut Args<'_>) -> Result<SortedSpan, RedisError> {
 
 /// Parses a score range. If `reversed`, the upper bound comes first.
 fn score_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
-    let mut bound = || {
+    let mut parse_bound = || {
         let text = args.text()?;
         // A leading `(` makes the bound exclusive.
         let excluded = text.strip_prefix(b"(");
@@ -225,8 +225,8 @@ fn score_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisEr
         Ok::<_, RedisError>(bound(number))
     };
 
-    let first = bound()?;
-    let second = bound()?;
+    let first = parse_bound()?;
+    let second = parse_bound()?;
     Ok(if reversed { SortedSpan::Scores(second, first) } else { SortedSpan::Scores(first, second) })
 }
 
@@ -236,14 +236,14 @@ fn lex_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisErro
     let second = args.text()?;
     let (from, to) = if reversed { (second, first) } else { (first, second) };
 
-    let bound = |text: &Bytes| match text.first() {
+    let parse_bound = |text: &Bytes| match text.first() {
         Some(b'(') => Ok(Bound::Excluded(text.slice(1..))),
         Some(b'[') => Ok(Bound::Included(text.slice(1..))),
         Some(b'-' | b'+') if text.len() == 1 => Ok(Bound::Unbounded),
         _ => Err(RedisError::new("ERR min or max not valid string range item")),
     };
-    let begin = bound(&from)?;
-    let end = bound(&to)?;
+    let begin = parse_bound(&from)?;
+    let end = parse_bound(&to)?;
 
     // A range that starts at `+` or ends at `-` is empty.
     let is_empty = &*from == b"+" || &*to == b"-";
@@ -273,21 +273,22 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
         ));
     }
 
-    let mut bounds = Args::new("zrange", &bounds, 0);
+    let mut bound_args = Args::new("zrange", &bounds, 0);
     let span = match (by_score, by_name) {
         (true, true) => return Err(RedisError::Syntax),
-        (true, _) => score_span(&mut bounds, reverse)?,
-        (_, true) => lex_span(&mut bounds, reverse)?,
-        _ => rank_span(&mut bounds)?,
+        (true, _) => score_span(&mut bound_args, reverse)?,
+        (_, true) => lex_span(&mut bound_args, reverse)?,
+        _ => rank_span(&mut bound_args)?,
     };
 
     // Remove the options that were handled above, and parse `LIMIT` and `WITHSCORES`.
     let is_range_mode = |arg: &&Bytes| {
         ["BYSCORE", "BYLEX", "REV"].iter().any(|mode| arg.eq_ignore_ascii_case(mode.as_bytes()))
     };
-    let rest: Vec<Bytes> = rest.iter().filter(|arg| !is_range_mode(arg)).cloned().collect();
-    let mut rest = Args::new("zrange", &rest, 0);
-    parse_range_options(name, span, reverse, &mut rest)
+    let remaining_options: Vec<Bytes> =
+        rest.iter().filter(|arg| !is_range_mode(arg)).cloned().collect();
+    let mut option_args = Args::new("zrange", &remaining_options, 0);
+    parse_range_options(name, span, reverse, &mut option_args)
 }
 
 fn parse_range_options(
@@ -297,12 +298,12 @@ fn parse_range_options(
     args: &mut Args<'_>,
 ) -> Parsed {
     let mut range = SortedRange { name, span, reverse, skip: 0, max: None, with_scores: false };
-    let has_limit = !matches!(range.span, SortedSpan::Ranks(..));
+    let allows_limit = !matches!(range.span, SortedSpan::Ranks(..));
 
     while let Some(option) = args.option() {
         match &*option {
             "WITHSCORES" => range.with_scores = true,
-            "LIMIT" if has_limit => {
+            "LIMIT" if allows_limit => {
                 // Redis returns nothing for a negative offset, and everything for a negative count.
                 let skip = args.int()?;
                 let max = args.int()?;

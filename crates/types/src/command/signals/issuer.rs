@@ -43,8 +43,8 @@ impl Issuer {
     /// Returns the newest key whose `signs_from` has passed, or else the oldest key.
     #[must_use]
     pub fn signing_key_at(&self, now: UnixMs) -> Option<&SigningKey> {
-        let ready = self.keys.iter().rev().find(|key| key.signs_from <= now);
-        ready.or(self.keys.first())
+        let newest_usable = self.keys.iter().rev().find(|key| key.signs_from <= now);
+        newest_usable.or(self.keys.first())
     }
 
     /// Returns the keys that are published at `now`.

@@ -110,8 +110,8 @@ impl Stream {
     #[must_use]
     pub fn depends_on_owner(&self, id: &StreamId) -> bool {
         // A stream that a receiver created is recognized by its random hexadecimal id.
-        let is_random = hex::decode_array::<{ Self::RANDOM_ID_BYTES }>(id.as_str()).is_some();
-        !self.owner.is_empty() && (is_random || self.redirected)
+        let has_random_id = hex::decode_array::<{ Self::RANDOM_ID_BYTES }>(id.as_str()).is_some();
+        !self.owner.is_empty() && (has_random_id || self.redirected)
     }
 }
 
@@ -223,8 +223,8 @@ impl SetStream {
             return Err(Violation::new("authorization", problem));
         }
 
-        let texts = texts.into_iter().chain(&stream.events).map(|text| text.len());
-        let bytes = texts.sum::<usize>() + authorization.len();
+        let text_lengths = texts.into_iter().chain(&stream.events).map(|text| text.len());
+        let bytes = text_lengths.sum::<usize>() + authorization.len();
         if bytes > limits::STREAM_BYTES_MAX {
             let max = limits::STREAM_BYTES_MAX;
             let problem = format!("has {bytes} bytes of texts: the limit is {max}");

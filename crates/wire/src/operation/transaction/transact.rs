@@ -11,7 +11,7 @@ use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Write;
 use crate::encode::Header;
-use crate::field::{Wire, prefix_path, read, read_list};
+use crate::field::{Wire, decode_field, decode_list, prefix_path};
 use crate::operation::Kind;
 use crate::pb::v1;
 use crate::pb::v1::refusal::Code;
@@ -51,15 +51,15 @@ pub enum BranchResult {
 pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
     // There is one MAC slot per operation: first for `then`, and then for `otherwise`.
     let mut macs = header.macs_of_parts().iter();
-    let mut branch = |parts: &[Part]| {
+    let mut encode_branch = |parts: &[Part]| {
         let parts = parts
             .iter()
             .map(|operation| part::encode_request(operation, macs.next().and_then(Option::as_ref)));
         parts.collect()
     };
 
-    let then = branch(&transact.then);
-    let otherwise = branch(&transact.otherwise);
+    let then = encode_branch(&transact.then);
+    let otherwise = encode_branch(&transact.otherwise);
 
     v1::TransactRequest {
         tenant: header.tenant(),
@@ -70,11 +70,12 @@ pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRe
     }
 }
 
-pub(crate) fn decode_request(r: v1::TransactRequest) -> Result<Write, Violation> {
-    let compare = read_list(r.compare).map_err(|violation| prefix_path("compare", violation))?;
+pub(crate) fn decode_request(request: v1::TransactRequest) -> Result<Write, Violation> {
+    let compare =
+        decode_list(request.compare).map_err(|violation| prefix_path("compare", violation))?;
 
-    let mut part_macs = Vec::with_capacity(r.then.len() + r.otherwise.len());
-    let mut branch = |name: &str, parts: Vec<v1::TransactOperation>| {
+    let mut part_macs = Vec::with_capacity(request.then.len() + request.otherwise.len());
+    let mut decode_branch = |name: &str, parts: Vec<v1::TransactOperation>| {
         let parts = parts.into_iter().enumerate();
         let parts = parts.map(|(index, pb)| {
             let (part, mac) = decode_part(pb)
@@ -85,8 +86,8 @@ pub(crate) fn decode_request(r: v1::TransactRequest) -> Result<Write, Violation>
         parts.collect::<Result<Vec<_>, Violation>>()
     };
 
-    let then = branch("then", r.then)?;
-    let otherwise = branch("otherwise", r.otherwise)?;
+    let then = decode_branch("then", request.then)?;
+    let otherwise = decode_branch("otherwise", request.otherwise)?;
 
     let command = Transact { compare, then, otherwise };
     let write = Write::new(Operation::Transact(Box::new(command)), None);
@@ -122,23 +123,26 @@ impl Wire<v1::Comparison> for Comparison {
         use v1::comparison::Holds;
         Ok(match check::required("holds", pb.holds)? {
             Holds::RecordVersion(pb) => Self::RecordVersion {
-                kind: read("record_version.kind", pb.kind)?,
-                key: read("record_version.key", pb.key)?,
+                kind: decode_field("record_version.kind", pb.kind)?,
+                key: decode_field("record_version.key", pb.key)?,
                 version: pb.version,
                 created: pb.created_position.map(Position),
             },
             Holds::RecordExists(pb) => {
-                let RecordKey { kind, key } = read("record_exists", pb)?;
+                let RecordKey { kind, key } = decode_field("record_exists", pb)?;
                 Self::RecordExists { kind, key }
             }
             Holds::RecordAbsent(pb) => {
-                let RecordKey { kind, key } = read("record_absent", pb)?;
+                let RecordKey { kind, key } = decode_field("record_absent", pb)?;
                 Self::RecordAbsent { kind, key }
             }
-            Holds::FamilyAlive(pb) => Self::FamilyAlive { family: read("family_alive", pb)? },
-            Holds::LockHeld(pb) => {
-                Self::LockHeld { lock: read("lock_held.lock", pb.lock)?, fence: Fence(pb.fence) }
+            Holds::FamilyAlive(pb) => {
+                Self::FamilyAlive { family: decode_field("family_alive", pb)? }
             }
+            Holds::LockHeld(pb) => Self::LockHeld {
+                lock: decode_field("lock_held.lock", pb.lock)?,
+                fence: Fence(pb.fence),
+            },
         })
     }
 }
@@ -217,22 +221,22 @@ pub(crate) fn refusal(response: &v1::TransactResponse) -> Option<&v1::Refusal> {
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(r: v1::TransactResponse) -> Result<Answer, Violation> {
-    let decode_one = |answer: Option<v1::TransactAnswer>| {
+pub fn decode_response(response: v1::TransactResponse) -> Result<Answer, Violation> {
+    let decode_part_response = |answer: Option<v1::TransactAnswer>| {
         part::decode_response(check::required("answer", answer.and_then(|pb| pb.answer))?)
     };
 
-    let ran = match check::required("outcome", r.outcome)? {
+    let ran = match check::required("outcome", response.outcome)? {
         Outcome::Done(done) => {
-            let answers = done.answers.into_iter().map(|pb| decode_one(Some(pb)));
+            let answers = done.answers.into_iter().map(|pb| decode_part_response(Some(pb)));
             Ok(BranchResult::Committed(answers.collect::<Result<_, _>>()?))
         }
         Outcome::Stopped(stopped) => Ok(BranchResult::Aborted {
             operation: stopped.operation,
-            answer: Box::new(decode_one(stopped.answer)?),
+            answer: Box::new(decode_part_response(stopped.answer)?),
         }),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
     };
 
-    WriteOutcome::new(r.position, ran.map(|ran| Transacted { unmet: r.unmet, ran }))
+    WriteOutcome::new(response.position, ran.map(|ran| Transacted { unmet: response.unmet, ran }))
 }

@@ -72,10 +72,11 @@ fn read_header<'a>(input: &mut Input<'a>) -> Option<ValueHeader<'a>> {
     let tag = input.byte()?;
     // A type has consecutive tags, such as uint 8 to uint 64. After its `smallest` tag follows an
     // integer of `bytes` bytes, and the width doubles with each further tag.
-    let mut number = |smallest: u8, bytes: usize, is_signed| {
+    let mut read_number = |smallest: u8, bytes: usize, is_signed| {
         decode_integer(input.take(bytes << (tag - smallest))?.iter(), is_signed)
     };
-    let mut length = |smallest, bytes| usize::try_from(number(smallest, bytes, false)?).ok();
+    let mut read_length =
+        |smallest, bytes| usize::try_from(read_number(smallest, bytes, false)?).ok();
 
     let (is_text, bytes) = match tag {
         // Integers, maps and arrays whose value or length is part of the tag.
@@ -83,22 +84,22 @@ fn read_header<'a>(input: &mut Input<'a>) -> Option<ValueHeader<'a>> {
         0x80..=0x8f => return Some(ValueHeader::Map(usize::from(tag - 0x80))),
         0x90..=0x9f => return Some(ValueHeader::Array(usize::from(tag - 0x90))),
         // Arrays and maps with a separate length.
-        0xdc | 0xdd => return length(0xdc, 2).map(ValueHeader::Array),
-        0xde | 0xdf => return length(0xde, 2).map(ValueHeader::Map),
+        0xdc | 0xdd => return read_length(0xdc, 2).map(ValueHeader::Array),
+        0xde | 0xdf => return read_length(0xde, 2).map(ValueHeader::Map),
         // Nil and false, and a tag that the format never uses.
         0xc0 | 0xc2 => return Some(ValueHeader::Nothing),
         0xc1 => return None,
         // Unsigned and signed integers.
-        0xcc..=0xcf => return number(0xcc, 1, false).map(ValueHeader::Number),
-        0xd0..=0xd3 => return number(0xd0, 1, true).map(ValueHeader::Number),
+        0xcc..=0xcf => return read_number(0xcc, 1, false).map(ValueHeader::Number),
+        0xd0..=0xd3 => return read_number(0xd0, 1, true).map(ValueHeader::Number),
         // Strings and binary data.
         0xa0..=0xbf => (true, usize::from(tag - 0xa0)),
-        0xc4..=0xc6 => (true, length(0xc4, 1)?),
-        0xd9..=0xdb => (true, length(0xd9, 1)?),
+        0xc4..=0xc6 => (true, read_length(0xc4, 1)?),
+        0xd9..=0xdb => (true, read_length(0xd9, 1)?),
         // Values that can't be a user id: true, floats, and extensions (which add one type byte).
         0xc3 => (false, 0),
         0xca | 0xcb => (false, 4 << (tag - 0xca)),
-        0xc7..=0xc9 => (false, length(0xc7, 1)?.checked_add(1)?),
+        0xc7..=0xc9 => (false, read_length(0xc7, 1)?.checked_add(1)?),
         0xd4..=0xd8 => (false, 1 + (1 << (tag - 0xd4))),
     };
 

@@ -35,7 +35,7 @@ pub(super) fn detect_session(value: &[u8]) -> bool {
 }
 
 /// Returns the string's content if `value` consists of one serialized PHP string, or else `None`.
-pub(super) fn string(value: &[u8]) -> Option<&[u8]> {
+pub(super) fn unwrap_string(value: &[u8]) -> Option<&[u8]> {
     let mut input = Input(value);
     let Token::Text(text) = read_token(&mut input)? else { return None };
     input.0.is_empty().then_some(text)
@@ -69,8 +69,8 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
 
         let mut input = Input(value);
         let found = match read_token(&mut input)? {
-            Token::Array => field(input, name, |key| key)?,
-            Token::Object => field(input, name, without_class)?,
+            Token::Array => find_field(input, name, |key| key)?,
+            Token::Object => find_field(input, name, without_class)?,
             Token::Custom(_) | Token::Other => return Some(PathContent::NoId),
             _ => None,
         };
@@ -93,7 +93,7 @@ fn without_class(property: &[u8]) -> &[u8] {
 
 /// Returns the value of the last field called `name`, or `Some(None)` if there is no such field.
 /// Returns `None` unless `input` is exactly the fields and closing brace of an array or object.
-fn field<'a>(
+fn find_field<'a>(
     mut input: Input<'a>,
     name: &str,
     field_name: fn(&[u8]) -> &[u8],

@@ -55,15 +55,15 @@ impl<'a> PickleMachine<'a> {
         let mut item = *self.stack.last()?;
         for name in self.path {
             // Search backwards, because the last assignment to a key wins.
-            let entry = |dict| {
+            let find_entry = |dict| {
                 let mut entries = self.entries.iter().rev();
                 entries
                     .find(|entry| entry.0 == dict && entry.1 == name.as_bytes())
                     .map(|entry| entry.2)
             };
             item = match item {
-                Item::Dict(dict) => entry(dict).unwrap_or(Item::Nothing),
-                Item::Object(object) => entry(object).unwrap_or(Item::Other),
+                Item::Dict(dict) => find_entry(dict).unwrap_or(Item::Nothing),
+                Item::Object(object) => find_entry(object).unwrap_or(Item::Other),
                 Item::Other => Item::Other,
                 Item::Nothing | Item::Text(_) | Item::Number(..) => Item::Nothing,
             };
@@ -107,7 +107,7 @@ impl<'a> PickleMachine<'a> {
             0x86 | 0x93 => self.pop(2).map(|()| Item::Other)?, // TUPLE2, STACK_GLOBAL
             0x87 => self.pop(3).map(|()| Item::Other)?, // TUPLE3
             b't' | b'l' | b'o' | 0x91 => self.pop_mark().map(|()| Item::Other)?, // TUPLE and others
-            _ => constant(opcode, input)?,
+            _ => read_constant(opcode, input)?,
         };
 
         self.stack.push(item);
@@ -154,7 +154,7 @@ impl<'a> PickleMachine<'a> {
 }
 
 /// Interprets an opcode that pushes an item without reading the stack.
-fn constant<'a>(opcode: u8, input: &mut Input<'a>) -> Option<Item<'a>> {
+fn read_constant<'a>(opcode: u8, input: &mut Input<'a>) -> Option<Item<'a>> {
     Some(match opcode {
         b'N' | 0x89 => Item::Nothing,                    // NONE, NEWFALSE
         0x88 | b']' | b')' | 0x8f | 0x97 => Item::Other, // NEWTRUE, EMPTY_LIST … NEXT_BUFFER
