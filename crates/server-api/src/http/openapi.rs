@@ -243,7 +243,7 @@ fn watch_path() -> Value {
             "Last-Event-ID",
             "header",
             text,
-            "The same, as browsers send it. Overrides `from`.",
+            "The position to resume from, as browsers send it. Overrides `from`.",
         ),
     ];
 

@@ -24,7 +24,7 @@ const PATHS: [(&str, &str, &str, &str, StatusAndContentType); 14] = [
         "/.well-known/ssf-configuration/{issuer}",
         "get",
         "transmitter_of_issuer",
-        "The same for an issuer with a path.",
+        "The metadata of the transmitter, for an issuer with a path.",
         OK_JSON,
     ),
     (
