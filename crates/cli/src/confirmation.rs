@@ -21,9 +21,9 @@ use jeton_cli_base::output::{escape, print_stderr};
 /// logins.
 const CONFIRMATION_THRESHOLD: u64 = 25;
 
-/// Commands with a fixed confirmation warning, which needs no data from the cluster. A name in
-/// braces is replaced by that argument's value. If the user didn't give the argument, there is no
-/// prompt.
+/// Pairs of a command and the warning that its confirmation prompt shows. These warnings need no
+/// data from the cluster. A name in braces stands for the value of the command's argument with that
+/// name. If the user omitted such an argument, the command runs without a prompt.
 const WARNINGS: [(&str, &str); 10] = [
     ("access delete", "This deletes the identity {name}, with its roles and keys."),
     ("access key remove", "This ends key {number} of the identity {name}."),
@@ -111,8 +111,8 @@ async fn count_logins(
     let (logins, description) =
         match tenant_client.count_all_matching(criteria, connection.timeout).await {
             Ok(counts) => (counts.families + counts.sessions, revoke::describe_matches(&counts)),
-            // A cluster that is too busy to count may still accept the actual command, so prompt
-            // without a count instead of failing.
+            // A cluster that is too busy to count the logins may still accept the command that
+            // revokes or suspends them. So ask for confirmation without a count instead of failing.
             Err(Error::DeadlineExceeded { .. } | Error::RateLimited { .. }) => {
                 print_stderr(
                     "warning: the cluster has not counted the logins in time: see jeton status",
@@ -209,7 +209,8 @@ fn templated_warning(mut matches: &ArgMatches) -> Option<String> {
         Some(values.collect::<Vec<_>>().join(", "))
     };
 
-    // After a split at braces, the parts with an odd index are argument names.
+    // Splitting the warning at its braces yields literal text at the even indexes, and the names of
+    // arguments at the odd indexes.
     let parts = warning.split(['{', '}']).enumerate();
     let parts =
         parts.map(|(index, part)| if index % 2 == 0 { Some(part.to_owned()) } else { value(part) });

@@ -49,7 +49,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 pub fn main() -> ExitCode {
     release::set_build_commit(env!("JETON_COMMIT"));
 
-    // `jeton lock run` starts this executable again for its helper processes.
+    // `jeton lock run` starts its helper processes from this same executable. If this process is
+    // such a helper, run it instead of parsing a normal command line.
     if let Some(exit) = data::lock::guard::run_if_requested() {
         return exit;
     }
@@ -67,7 +68,8 @@ pub fn main() -> ExitCode {
         _ => Format::Table,
     };
 
-    // A typo in `cluster check` must exit with UNKNOWN, or monitoring reports the cluster as down.
+    // A usage error in `jeton cluster check` must exit with the monitoring status UNKNOWN. A
+    // monitoring system would read the usual exit code as CRITICAL, and report the cluster as down.
     let usage_exit_code = |exit: ExitCode| {
         if admin::cluster::is_check_command(std::env::args_os()) {
             Exit::Monitoring(CheckStatus::Unknown).into()
@@ -81,8 +83,9 @@ pub fn main() -> ExitCode {
         return usage_exit_code(print_error(&error, format));
     }
 
-    // Building the styled help takes longer than most commands run. So parse without it first, and
-    // parse again with it only if help or an error must be printed.
+    // Building the styled help text takes longer than running most commands. So first parse the
+    // arguments without that text. Build it and parse again only if help or an error must be
+    // printed.
     let parse = |command| arguments.parser(command).try_get_matches_from(&arguments.words);
     let matches = parse(definition).or_else(|_| parse(args::help::command()));
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
@@ -96,14 +99,15 @@ pub fn main() -> ExitCode {
     };
 
     let warnings = environment::warnings(&root);
-    // Print the warnings about the environment, except that `jeton server` logs them itself, and
-    // `jeton config` includes them in its result.
+    // Print the warnings about environment variables. Skip this for `jeton server`, which logs the
+    // warnings itself, for `jeton config`, which includes them in its result, and for `jeton
+    // completions`.
     if !matches!(cli.command, Command::Server(_) | Command::Config(_) | Command::Completions(_)) {
         warnings.iter().for_each(|warning| errors::warn(warning, format));
     }
 
-    // Leave a core for the consensus and log threads. More threads than cores cause needless
-    // wake-ups.
+    // Start one worker thread fewer than there are cores, to leave a core for the threads that run
+    // Raft and write its log. Having more threads than cores causes needless wake-ups.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = match runtime.worker_threads(workers).enable_all().build() {

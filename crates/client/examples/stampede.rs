@@ -61,7 +61,8 @@ async fn connect_processes() -> Result<Vec<Tenant>, Box<dyn std::error::Error>> 
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // The session's refresh token is the secret that all requests share. It has at least 128 bits.
+    // All requests of the user know this refresh token, so it also serves as the secret that
+    // encrypts their shared result. Such a secret needs at least 128 bits.
     let refresh_token = "8f1c7d0e5b2a49c6a3d8e7f60192b4c5";
 
     // Without coordination, every request refreshes, and all but the first fail.
@@ -70,7 +71,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let failed = uncoordinated.iter().filter(|refreshed| refreshed.is_err()).count();
     println!("uncoordinated: {REQUESTS} refreshes upstream, {failed} users are signed out");
 
-    // With a single flight, one request refreshes, and the other requests receive its result.
+    // With `single_flight`, only one request refreshes the token, and the other requests receive
+    // its result.
     let tenants = connect_processes().await?;
     let upstream = Arc::new(Upstream::default());
     let session = format!("refresh/session-{}", std::process::id());

@@ -164,7 +164,8 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<Initialised, Error> {
         let request = pb::InitClusterRequest { members: members.to_vec() };
-        // A retry returns the cluster that the first attempt formed.
+        // Retrying is safe: if an earlier attempt has formed the cluster, the node returns that
+        // cluster's id.
         let response = self.call(RetryPolicy::Idempotent, deadline, request).await?;
         let cluster = ClusterId::from_slice(&response.cluster_id).map_err(Error::protocol)?;
         Ok(Initialised { cluster, created: response.created })
@@ -287,8 +288,9 @@ impl Admin {
         self.send::<M>(Target::Leader, RetryPolicy::Never, deadline.into(), encode_once(&request))
     }
 
-    /// Sends a request to any node, and calls `build` to create it anew for each attempt. This is
-    /// for requests that contain the time since the first attempt or until the deadline.
+    /// Sends a request to any node, and calls `build` to create the request anew for each attempt.
+    /// Use this if the request contains a duration that changes between attempts: its age, or the
+    /// time left until the deadline.
     fn call_with_timing<'a, M: UnaryRequest>(
         &'a self,
         policy: RetryPolicy,
@@ -332,11 +334,12 @@ impl Admin {
             };
 
             let uri = config.with_actual_scheme(uri);
-            // From the outside in, the results are of the timeout, the connection and the call.
+            // There are three nested `Result`s. The outer one fails on a timeout, the middle one on
+            // a connection error, and the inner one if the call itself fails.
             match timeout(start_timeout, attempt).await {
                 Ok(Ok(Ok(response))) => return Ok(response.into_inner()),
-                // This node may not have applied a recent change of the caller's identity yet, so
-                // try the next node.
+                // The node may deny the call only because it has not yet applied a recent change to
+                // the caller's identity. Remember the denial, and try the next node.
                 Ok(Ok(Err(failure))) if is_denied(&failure) => {
                     denied = Some(Error::Denied { message: format!("{uri}: {}", failure.message) });
                 }

@@ -23,7 +23,7 @@ pub enum Rotation {
     /// token that the concurrent caller received. The family stays active, and this doesn't count
     /// as reuse.
     Superseded {
-        /// Generation of the newest token.
+        /// The generation of the family's newest token.
         head: Generation,
         /// The position at which the cluster evaluated the request.
         position: Position,
@@ -66,7 +66,7 @@ impl<T> Read<T> {
 /// The result of a change to a family or record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Updated {
-    /// Position of the change.
+    /// The position of the write that changed the family or record.
     pub position: Position,
     /// The new version of the family or record. Pass it to the next conditional update.
     pub version: u64,

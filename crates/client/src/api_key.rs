@@ -85,7 +85,7 @@ pub(crate) fn hash(text: &str) -> KeyHash {
 
 crate::debug::redacted_debug!(ApiKey: nothing);
 
-/// Where the client's key comes from.
+/// The source of the API key with which the client authenticates.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum KeySource {
     #[default]
@@ -96,13 +96,15 @@ pub(crate) enum KeySource {
 }
 
 impl KeySource {
-    /// Returns the current key, reading it from the file if there is one.
+    /// Returns the API key, or `None` if none is configured. If the key is in a file, each call
+    /// reads the file again.
     pub(crate) fn key(&self) -> Result<Option<ApiKey>, String> {
         Ok(match self {
             Self::None => None,
             Self::Text(key) => Some(key.clone()),
             Self::File(path) => {
-                // This guard makes the process log the file's name if reading it blocks.
+                // If the read below blocks, `_wait` makes the process log which file it is waiting
+                // for.
                 let _wait = jeton_tls::waiting::Wait::for_file(path);
                 let text = std::fs::read_to_string(path).map(Zeroizing::new);
                 let text = text.map_err(|error| format!("{}: {error}", path.display()))?;

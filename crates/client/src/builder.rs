@@ -42,8 +42,8 @@ pub(crate) fn millis(duration: Duration) -> DurationMs {
     DurationMs(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Defines chainable builder methods. Each entry is a signature, and the expression that modifies
-/// the builder.
+/// Defines chainable builder methods. Each method is written as `signature => expression;`, where
+/// the expression modifies the builder.
 macro_rules! setters {
     ($self:ident: $builder:ty {
         $($(#[$doc:meta])* pub fn $name:ident($($given:ident: $type:ty),*) => $change:expr;)*
@@ -86,7 +86,8 @@ macro_rules! binding_setters {
     };
 }
 
-/// Defines the `attribute` and `payload` setters for a builder that has a `create` command.
+/// Defines the `attribute` and `payload` setters for a builder that creates an object, and keeps
+/// its command in a field named `create`.
 macro_rules! create_data_setters {
     ($builder:ty) => {
         $crate::builder::setters!(self: $builder {

@@ -131,8 +131,9 @@ impl Client {
         Ok(bytes)
     }
 
-    /// Makes a unary call outside the pipeline, and retries it as `policy` allows. The first
-    /// attempt goes to `target`, and `encode` builds the request for each attempt.
+    /// Makes a separate unary gRPC call instead of using the client's shared stream, and retries it
+    /// as `policy` allows. The first attempt goes to `target`, and `encode` builds the request for
+    /// each attempt.
     pub(crate) fn call_unary<'a>(
         &'a self,
         path: &'static str,

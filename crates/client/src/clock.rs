@@ -1,4 +1,5 @@
-//! The default [`crate::Config::clock`]: a monotonic clock that includes system suspend.
+//! The default for [`crate::Config::clock`]: a monotonic clock that keeps counting while the
+//! machine is suspended.
 
 use std::time::Duration;
 

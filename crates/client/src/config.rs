@@ -15,10 +15,12 @@ use crate::entropy::{Entropy, OsEntropy};
 use crate::error::{Error, Violation};
 use crate::tls::Tls;
 
-/// The cluster id that was last received from a configured endpoint, shared by all connections.
+/// The cluster id that a configured endpoint reported most recently. All connections of a client
+/// share this value.
 pub(crate) type KnownCluster = Arc<RwLock<Option<AsciiMetadataValue>>>;
 
-/// The maximum number of configured endpoints, and also of discovered endpoints.
+/// The maximum number of endpoints in a configuration. The same limit applies to the endpoints that
+/// the client discovers.
 pub(crate) const ENDPOINTS_MAX: usize = 64;
 
 /// The set of addresses to which a client may connect.

@@ -1,7 +1,7 @@
 //! Keeps secrets out of `Debug`.
 
-/// Implements `Debug` so that it prints only the listed fields. With `nothing`, it prints only the
-/// type's name.
+/// Implements `Debug` for a type that holds secrets. `Type: a, b` prints only the fields `a` and
+/// `b`, and `Type: nothing` prints only the type's name.
 macro_rules! redacted_debug {
     ($type:ident: nothing) => {
         impl std::fmt::Debug for $type {

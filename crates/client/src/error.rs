@@ -131,7 +131,8 @@ impl Error {
         match self {
             Self::DeadlineExceeded { outcome_unknown, .. }
             | Self::Failed { outcome_unknown, .. } => *outcome_unknown,
-            // The cluster responded, but the client could not read the response.
+            // The client could not decode or decrypt the response, so the operation may have
+            // succeeded.
             Self::Protocol { .. } | Self::Seal(_) => true,
             _ => false,
         }
@@ -150,9 +151,11 @@ impl Error {
         Self::Protocol { what: what.to_string() }
     }
 
-    /// Creates the error for a refusal that is the calling server's fault, not the user's.
+    /// Creates the error that a strict tenant returns instead of a refusal, if the cause is a
+    /// mistake in the calling program rather than the user's login.
     pub(crate) fn caller_fault(reason: &str, message: String) -> Self {
-        // The cluster has forgotten a stale request, but an earlier attempt may have succeeded.
+        // `STALE_REQUEST` means that the request id is too old for the cluster to remember. So it
+        // is unknown whether an earlier attempt with that id succeeded.
         let outcome_unknown = reason == "STALE_REQUEST";
         let reason = reason.to_owned();
         Self::Failed { code: "FAILED_PRECONDITION", reason, message, outcome_unknown }

@@ -137,8 +137,8 @@ fn explain_denial(basis: Basis) -> &'static str {
     }
 }
 
-/// Returns the API's name for the basis of a denial, such as `JTI` for an individually revoked
-/// token.
+/// Returns the API's name for the rule by which an access token was denied. For example, `JTI`
+/// means that this one token was revoked by its id.
 fn basis(basis: Basis) -> &'static str {
     match basis {
         Basis::Jti => "JTI",

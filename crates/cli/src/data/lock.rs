@@ -133,7 +133,8 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
         }
         LockCommand::Renew(lease_args) => {
             let name = lease_args.lease_name()?;
-            // The call returns the leases that could not be renewed.
+            // `renew_leases` lists the leases that it could not renew, so an empty list means
+            // success.
             if connect_tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
                 format.print(&Printout::result("RENEWED")).map(|()| Exit::Ok)
             } else {

@@ -279,8 +279,8 @@ pub struct SeenOnceArgs {
     pub issued_at: Option<UnixMs>,
 }
 
-/// Runs a `jeton record` subcommand. Replaces the generic message of a refusal with wording that is
-/// specific to records.
+/// Runs a `jeton record` subcommand. If the cluster refuses the request, the error explains the
+/// refusal in terms of records instead of using the generic message.
 pub async fn run(args: TenantScoped<RecordCommand>, format: Format) -> Result<Exit> {
     execute(args, format).await.map_err(|error| {
         if let Some(Error::Refused(refusal)) = error.downcast_ref()
@@ -337,8 +337,8 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
         }
         RecordCommand::SeenOnce(seen_args) => {
             let SeenOnceArgs { kind, issuer, id, expires_at, issued_at } = seen_args;
-            // Without `--issued-at`, the proof (such as a DPoP proof) could be arbitrarily old, so
-            // assume the Unix epoch.
+            // Without `--issued-at`, the DPoP proof or client assertion could be arbitrarily old,
+            // so treat it as issued at the Unix epoch.
             let issued_at = issued_at.unwrap_or_default();
             let outcome =
                 tenant.seen_once_issued(&kind, &issuer, id, issued_at, expires_at, timeout).await?;

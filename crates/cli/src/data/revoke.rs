@@ -17,9 +17,12 @@ use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{Format, Printout, duration, time};
 use jeton_cli_base::with;
 
-/// The earliest plausible timestamp (September 2001). An earlier `--expires-at` is raised to this
-/// value, because the client library would reject it as seconds passed for milliseconds, although
-/// the flag has already converted the unit. An earlier `--created-before` is a usage error.
+/// The earliest plausible timestamp (September 2001). An earlier `--created-before` is a usage
+/// error.
+///
+/// An earlier `--expires-at` is raised to this value. The flag's parser has already converted the
+/// time to milliseconds, but the client library would mistake such a small number for seconds, and
+/// reject it.
 const EXPIRY_MIN: UnixMs = UnixMs(1_000_000_000_000);
 
 const NOTES: &str = "\
@@ -27,7 +30,7 @@ All criteria must match. Logins that begin afterwards stay active.
 --region, --ip, --attribute and --created-before end the logins and sessions that match at this
 moment, with everything that belongs to those sessions.";
 
-/// The note on the data that `--all-users` leaves intact.
+/// The message that explains which data `jeton revoke --all-users` doesn't revoke.
 pub const ALL_USERS_NOTE: &str = "Records that aren't logins stay, such as registered clients. \
     Redis sessions stay active unless the setting redis_subjects has found their user: delete \
     those keys yourself.";
@@ -300,7 +303,8 @@ pub fn printout(revoked: Revoked) -> Printout {
     printout.note(note)
 }
 
-/// Returns the printout, position and note for the revocation of a single family or token.
+/// Describes the revocation of a single family or token. Returns the formatted result, the
+/// revocation's position, and a sentence that explains the outcome to the user.
 fn outcome_parts(revoked: Revoked) -> (Printout, Position, &'static str) {
     let note = match revoked.outcome {
         Revocation::Revoked => REVOKED_NOTE,
@@ -318,8 +322,8 @@ fn outcome_parts(revoked: Revoked) -> (Printout, Position, &'static str) {
     )
 }
 
-/// Formats the outcome of revoking or deleting a single item. `success_label` is printed if this
-/// call did so.
+/// Formats the outcome of revoking or deleting a single item. The result reads `success_label`,
+/// unless the item had already ended or was not found.
 pub fn result_printout(outcome: Revocation, success_label: &'static str) -> Printout {
     match outcome {
         Revocation::Revoked => Printout::result(success_label),

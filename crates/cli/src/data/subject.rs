@@ -56,7 +56,8 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
 
     match args.command {
         SubjectCommand::OfKey(key) => {
-            // Check that the tenant exists: the Redis protocol would fall back to "default".
+            // Check that the tenant exists. The look-up below uses the Redis protocol, which would
+            // silently use the tenant "default" instead of an unknown tenant.
             admin.get_tenant(&key.tenant, timeout).await?;
             format.print(&key_owner::fetch_owner(&args.connection, key).await?)?;
         }
@@ -89,7 +90,8 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
         SubjectCommand::Erase { named: SubjectArgs { subject, tenant } } => {
             let erased = admin.erase_subject(&tenant, &subject, timeout).await?;
             let gone_at = erased.gone_at.0;
-            // Round the time until the revocation itself is deleted up to whole hours.
+            // The erasure leaves a revocation of the subject, which the cluster deletes at
+            // `gone_at`. Compute the hours until then, rounded up.
             let hours = gone_at.saturating_sub(time::now().0).div_ceil(3_600_000);
             let suspension_note = erased.still_suspended.then(|| {
                 format!(

@@ -142,7 +142,8 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
     let response = tenant.suspend(target.clone(), args.reason.as_deref(), timeout).await?;
     let mut printout = printout("SUSPENDED", &response).and(scope);
 
-    // Any name can be suspended, so point out a possible typo if the user has no logins.
+    // Suspending a subject succeeds even if no user has that name. If the subject has no logins,
+    // warn that the name may be misspelt.
     if let Suspendable::Subject(subject) = target
         && let Ok(counts) =
             tenant.count_all_matching(&Cut::of_subject(subject.as_str()), timeout).await
@@ -171,8 +172,8 @@ pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
         return Ok(Exit::Ok);
     };
 
-    // Revoke first, then resume. The suspension still blocks new logins between the two writes, so
-    // no login can escape the revocation.
+    // Revoke the logins before lifting the suspension. The suspension blocks new logins between
+    // these two writes, so no login can escape the revocation.
     let (revoked, count) = tenant.revoke_and_count_all(logout, timeout).await?;
     let response = tenant.resume(target, timeout).await?;
 
@@ -196,7 +197,8 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
     let timeout = args.connection.timeout;
     let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
 
-    // Logins without a session may stay active, so report how many are left.
+    // Requiring reauthentication may not revoke logins that aren't bound to a session, so report
+    // how many of the user's logins are still active.
     let count_result = tenant.count_all_matching(&Cut::of_subject(&args.subject), timeout).await;
     let remaining_note = match count_result {
         Ok(remaining) if matches_nothing(&remaining) => {

@@ -36,8 +36,8 @@ pub struct WatchArgs {
 
 /// Prints the tenant's revocations until `--events` is reached or standard output is closed.
 pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
-    // The watcher retries forever instead of returning connection errors. Enable its warnings in
-    // the log, so that the user sees those errors.
+    // The watcher retries forever, and reports connection errors only as warnings in the client
+    // library's log. Turn that log on, so that the user sees the errors.
     let mut config = Config::default();
     config.log_filter = "jeton_client=warn".to_owned();
     config.log_format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };

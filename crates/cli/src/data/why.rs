@@ -87,8 +87,9 @@ impl LoginSelector {
                 return Ok(Self { token: None, family: Some(family), ..self });
             }
 
-            // Treat the argument as an unknown token, unless it looks like an email address or
-            // names a user who has logins.
+            // The argument is neither a known token nor a known family id. Treat it as a subject if
+            // it looks like an email address or names a user who has logins, and otherwise as an
+            // unknown token.
             if !argument.contains('@')
                 && (SubjectId::new(&argument).is_err()
                     || list_all_families(tenant, Families::of_subject(&argument), timeout)
@@ -103,8 +104,9 @@ impl LoginSelector {
     }
 }
 
-/// Maps a refused or denied read to `None`, and passes other errors on. A denial is expected for
-/// support staff, who may list logins but not read a single login.
+/// Returns `None` if the cluster refused the read or denied permission, and passes other errors on.
+/// Denials are expected for the role `support`, which may list logins but may not fetch a login by
+/// its id.
 fn none_if_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(Error::Refused(_) | Error::Denied { .. }) => Ok(None),
@@ -150,7 +152,8 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
         history.as_ref().err().map(|error| format!("The history can't be read: {error}."));
     let history = history.unwrap_or_default();
 
-    // The history may still describe a login that the cluster has removed or refuses to return.
+    // A refused or denied look-up is not an error if the history of logins has matching events.
+    // Those events can explain a login that the cluster has removed or won't return.
     let logins = match lookup {
         Err(Error::Refused(_) | Error::Denied { .. }) if !history.events.is_empty() => Vec::new(),
         lookup => lookup?,
@@ -197,8 +200,8 @@ async fn find_logins(
         let family = match (&lookup, &token) {
             (Ok(login), _) => login.value.family,
             (Err(_), TokenArgument::Native(token)) => token.family(),
-            // An opaque token doesn't contain its family id, so use an id that matches nothing in
-            // the history.
+            // The look-up failed, and an opaque token doesn't contain its family's id. Query the
+            // history of logins with an all-zero id, which matches no event.
             (Err(_), TokenArgument::Opaque(_)) => FamilyId([0; 16]),
         };
         return Ok((lookup.map(|login| vec![login.value]), WhoseLogins::Family(family)));
@@ -250,7 +253,8 @@ fn build_report(
         entries.push((json_fields, describe_login(login, &events, criteria), events));
     }
 
-    // The remaining events belong to logins that are known only from the history.
+    // The remaining events belong to families that the cluster did not return. Describe those
+    // logins from their events alone.
     for (family, events) in events_by_family {
         let json_fields = Printout::default()
             .json("family", family.to_string())
@@ -259,7 +263,8 @@ fn build_report(
         entries.push((json_fields, describe_from_history(&events), events));
     }
 
-    // Warn unless some node has a complete history since the earliest login began.
+    // Warn that events may be missing, unless at least one node has recorded every event since the
+    // oldest of these logins was created.
     let earliest_login = logins.iter().map(|login| login.created_at).min();
     let is_partial =
         earliest_login.is_some_and(|at| !history.members.iter().any(|member| member.knows_all(at)));
@@ -309,7 +314,8 @@ async fn list_all_families(
     }
 }
 
-/// Describes a login's state, or why it ended.
+/// Returns sentences that describe a login for the operator: its current state and, if it has
+/// ended, the reason.
 fn describe_login(
     login: &FamilyView,
     events: &[&LoginEvent],
@@ -403,7 +409,8 @@ fn describe_source(event: &LoginEvent) -> String {
     format!("{ip}{device}")
 }
 
-/// Describes the address, client and age of a reused token.
+/// Describes the reuse of a spent token: from which address and by which OAuth client the token was
+/// presented, and how long after its rotation.
 fn describe_reuse(event: &LoginEvent, reuse: &Reuse) -> String {
     let age_suffix = reuse
         .age

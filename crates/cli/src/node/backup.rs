@@ -32,8 +32,8 @@ use passphrase::PassphraseArgs;
 use source::{BackupSource, STDIO_PATH};
 use tenant::Selection;
 
-/// The sentence that an operator must pass to `--keep`, so that a restore doesn't revoke that
-/// tenant's logins.
+/// The sentence with which an operator acknowledges the risk of `--keep`. That flag stops a restore
+/// from revoking a tenant's logins.
 const RISK_ACKNOWLEDGEMENT: &str =
     "I accept that what was revoked or used after this backup may come alive";
 
@@ -142,7 +142,8 @@ pub enum BackupCommand {
     },
 }
 
-/// Returns the table label for a kind of rows, or `None` if the kind appears only in JSON.
+/// Returns the label under which a backup's summary table counts the rows of `kind`. Returns `None`
+/// for kinds that only the JSON output reports.
 fn row_kind_label(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "family" => "logins, active or not",
@@ -158,13 +159,15 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
     let printout = match args.command {
         BackupCommand::Create { to, under, keys } => {
             match create(&args.connection, &to, &under, &keys.read()?).await {
-                // The backup itself went to standard output, so print the report to standard error.
+                // The backup's bytes were written to standard output, so print the report to
+                // standard error.
                 Ok(report) if to == Path::new(STDIO_PATH) => {
                     print_stderr(format.text(&report)?.trim_end());
                     return Ok(Exit::Ok);
                 }
                 Ok(report) => report.note(format!("The backup is in {}.", to.display())),
-                // Standard output was closed: the backup has failed, but needs no error message.
+                // The program that was reading the backup from standard output has closed the pipe.
+                // Exit with a failure code, but print no error message.
                 Err(error) if is_broken_pipe(&error) => return Ok(Exit::Failed),
                 Err(error) => return Err(error),
             }
@@ -249,7 +252,8 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 /// The destination of a backup that is being received.
 enum Destination {
     File(BackupDownload),
-    /// Standard output, before the first chunk has announced the backup's length.
+    /// The backup goes to standard output, but writing has not begun. It needs the backup's total
+    /// length, which arrives with the first chunk.
     PendingPipe(Option<Passphrase>),
     Pipe(BackupPipe),
 }
@@ -368,7 +372,7 @@ fn still_valid_printout(backup: &VerifiedBackup, keep: &BTreeSet<TenantId>) -> P
     )
 }
 
-/// Formats the result with a summary of the backup's contents.
+/// Formats the label `result`, followed by a summary of the backup's contents.
 fn printout(result: &'static str, verified: &VerifiedBackup) -> Printout {
     let VerifiedBackup { header, survey, bytes, encrypted, key } = verified;
     let encryption = match key {

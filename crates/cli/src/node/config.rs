@@ -98,8 +98,8 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
     let (result, exit) =
         if problems.is_empty() { ("GOOD", Exit::Ok) } else { ("WRONG", Exit::Configuration) };
 
-    // The message of a syntax error has several lines, because it quotes the file. Label the first
-    // line, and indent the rest.
+    // A syntax error's message has several lines, because it quotes the configuration file. Mark
+    // only the first line as an error, and indent the other lines.
     let error_lines = problems.iter().flat_map(|(_, message)| {
         let prefixes = std::iter::once("Wrong: ").chain(std::iter::repeat("  "));
         prefixes.zip(message.lines()).map(|(prefix, line)| format!("{prefix}{line}"))

@@ -140,8 +140,8 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
 
     let first_address =
         listen.parse().map_err(|_| Usage::error("--listen needs an IP address and a port"))?;
-    // Check that the port is free. Otherwise another node that already listens there would be
-    // mistaken for the node started here.
+    // Check that the port is free. If an unrelated node were listening there, `jeton dev` would
+    // mistake it for the node that it is about to start.
     let bind_result = tokio::net::TcpListener::bind(first_address).await.map(drop);
     bind_result
         .map_err(|error| Usage::error(format!("{listen}: {error}: choose another --listen")))?;
@@ -218,7 +218,8 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
         .map_err(StartError::from)?;
 
     let authorities = tls_setup.as_ref().map(|tls_setup| tls_setup.authorities.clone());
-    // While the node starts, wait in the background to create the tenant and print usage hints.
+    // In a background task, wait until the node is ready, then create the tenant and print usage
+    // hints.
     let setup_task = tokio::spawn(async move {
         let authorities = authorities.as_deref();
         if let Err(error) = prepare_tenant(&listen, authorities, args.example_data).await {
@@ -302,7 +303,8 @@ async fn prepare_tenant(
 
     let scheme = if authorities.is_some() { "https" } else { "http" };
     let change = IssuerChange::new().url(&format!("{scheme}://{endpoint}"));
-    // Retry, because a new node rejects this call for a moment after it becomes ready.
+    // Retry until the deadline, because a new node briefly rejects `set_issuer` even after it has
+    // become ready.
     while let Err(error) = client.admin().set_issuer(TENANT, &change, deadline).await {
         if Instant::now() > deadline {
             return Err(error.into());
@@ -324,9 +326,11 @@ fn random_secret() -> anyhow::Result<String> {
     Ok(hex::encode(&bytes))
 }
 
-/// Returns the value of the setting `gateway_clients`. It defines [`OAUTH_CLIENT`], which may
-/// revoke and introspect any token, a resource server with the same secret, and a public client
-/// without a secret.
+/// Returns a value for the setting `gateway_clients` that defines three OAuth clients:
+///
+/// - [`OAUTH_CLIENT`], which authenticates with `secret`, and may revoke and introspect any token
+/// - a resource server, which also authenticates with `secret`
+/// - a public client, which has no secret
 fn gateway_clients(secret: &str) -> String {
     let hash = hex::encode(&Sha256::digest(secret));
     format!(

@@ -20,8 +20,9 @@ pub struct CredentialArgs {
 }
 
 impl CredentialArgs {
-    /// Lists the restored credentials that haven't expired at `now`. The heading states whether
-    /// they are valid again or were revoked by `--end-credentials`.
+    /// Lists the old cluster's credentials, such as API keys, that haven't expired at `now`. The
+    /// heading states whether they are valid in the new cluster, or were revoked by
+    /// `--end-credentials`.
     pub fn printout(&self, survey: &Survey, now: UnixMs) -> Printout {
         let is_unexpired =
             |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
@@ -42,9 +43,9 @@ impl CredentialArgs {
     }
 }
 
-/// Returns a note that the restored cluster refuses some DPoP proofs and client assertions. It
-/// can't know which of them the old cluster accepted after the backup, so it treats them as
-/// replays.
+/// Returns a note that the restored cluster temporarily refuses DPoP proofs and client assertions
+/// as replays. The restored cluster can't know which JWTs the old cluster accepted after the
+/// backup, so it refuses every JWT that might have been accepted.
 pub fn refused_proofs_note(proof_lifetime: DurationMs) -> String {
     format!(
         "\nClient assertions and DPoP proofs that are issued within the next minute are refused as \

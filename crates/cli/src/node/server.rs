@@ -131,7 +131,8 @@ pub async fn serve(
     tokio::spawn(exit_on_stdin_close());
     let manager = Arc::new(ServiceManager::from_env());
 
-    // SIGHUP may arrive during startup, so this callback is set only once the node exists.
+    // The callback that applies a reloaded configuration to the node. It is unset until the node
+    // has been built, because SIGHUP must already be handled during startup.
     let apply_config = Arc::new(OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new());
     let shared = (Arc::clone(&manager), Arc::clone(&apply_config), Arc::new(reload));
     let reload_loop = async {
@@ -161,7 +162,7 @@ pub async fn serve(
             app = App::build(config) => app?,
         };
 
-        // This is the only writer, so `set` can't fail.
+        // No other code sets `apply_config`, so `set` can't fail.
         let _ = apply_config.set(Box::new(app.reloader()));
 
         let not_ready_reason = app.not_ready_reason();
@@ -184,9 +185,9 @@ pub async fn serve(
     }
 }
 
-/// Exits the process when standard input closes, if the test harness has requested that with
-/// `ENDS_WITH_STDIN`. Only the parent holds the pipe's write end, so a benchmark or demo node never
-/// outlives its parent.
+/// Exits the process when standard input closes, if the parent process has set the environment
+/// variable in `ENDS_WITH_STDIN`. Standard input is then a pipe that closes when the parent exits,
+/// so the nodes of a test, benchmark or demo never outlive their parent.
 async fn exit_on_stdin_close() {
     if std::env::var_os(ENDS_WITH_STDIN).is_none() {
         return;

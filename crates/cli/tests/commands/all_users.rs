@@ -46,7 +46,8 @@ async fn all_users_logout_keeps_non_login_records() {
     run(put_web_session, endpoints).await;
     let login = run(LOGIN_COMMAND, endpoints).await;
 
-    // Only the family and the web session count as logins.
+    // `--all-users` matches the family and the web session. The lockout and the client registration
+    // are not logins, so they don't match.
     for flags in ["--all-users --dry-run", "--all-users"] {
         let matched = &run(&format!("revoke --tenant acme {flags}"), endpoints).await["matched"];
         assert!(matched["families"] == 1 && matched["records"] == 1, "{flags}: {matched}");
@@ -55,7 +56,8 @@ async fn all_users_logout_keeps_non_login_records() {
         !can_refresh(&login, endpoints).await && !has_record("web/session cookie", endpoints).await
     );
 
-    // A suspension hides records, except from the reads that explicitly include suspended records.
+    // While the tenant is suspended, ordinary reads don't return the web session's record. The
+    // `…_including_suspended` reads still return it.
     run(put_web_session, endpoints).await;
     run("suspend --tenant acme --tenant-wide", endpoints).await;
     let tenant = cluster.client(0).unwrap().tenant("acme").unwrap();
@@ -69,7 +71,8 @@ async fn all_users_logout_keeps_non_login_records() {
     assert!(tenant.get_record(kind, key, consistency, CALL_TIMEOUT).await.is_err());
     tenant.get_record_including_suspended(kind, key, consistency, CALL_TIMEOUT).await.unwrap();
 
-    // `resume --log-out` revokes the web session, but keeps the client and the lockout.
+    // `resume --log-out` revokes the web session, but keeps the two records that aren't logins: the
+    // client registration and the account lockout.
     run("resume --tenant acme --tenant-wide --log-out", endpoints).await;
     assert!(!has_record("web/session cookie", endpoints).await);
     assert!(
@@ -109,7 +112,8 @@ async fn revoked_flag_restores_records_of_revoked_or_deleted_tenant() {
         assert!(!can_refresh(&login, endpoints).await);
     };
 
-    // A kind that is declared to hold logins after the backup is not restored either.
+    // Records of a kind that holds logins are not restored, even if the kind was declared to hold
+    // logins only after the backup was taken.
     run("record --tenant acme kind set consent --logins true", endpoints).await;
     run("record --tenant acme delete consent alice", endpoints).await;
     assert_eq!(run(&restore, endpoints).await["restored"], 0, "the kind now holds logins");

@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 
-/// A fault's name, and the first and last affected line.
+/// A defect that `jeton audit verify` reports in an audit log: its name, and the numbers of the
+/// first and last affected lines.
 type Fault = (String, Option<u64>, Option<u64>);
 
 fn faults(report: &Value) -> Vec<Fault> {
@@ -38,8 +39,8 @@ async fn verify_tampered(
     faults(&report)
 }
 
-/// Nodes report their logs to the cluster only once a second. Verification must also succeed
-/// immediately after startup, before the first report.
+/// A node reports the last line of its audit log to the cluster only once a second. `jeton audit
+/// verify` must also succeed right after startup, before the first such report.
 #[tokio::test]
 async fn new_audit_log_verifies_as_intact() {
     let spec = ClusterSpec { audited: true, ..ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 1) };
@@ -61,7 +62,8 @@ async fn tampering_is_detected_after_node_is_killed() {
         json(&format!("tenant create {name}"), &endpoints[1]).await;
     }
 
-    // The second node has logged the calls. Search and verify its log through the other nodes.
+    // Node 1 has recorded these calls in its audit log. Search and verify that log while connecting
+    // only to the endpoints of nodes 0 and 2.
     let other_endpoints = [endpoints[0].clone(), endpoints[2].clone()].join(",");
     let search_output =
         jeton("audit search --action CreateTenant --tenant two", &other_endpoints).await;
@@ -76,7 +78,8 @@ async fn tampering_is_detected_after_node_is_killed() {
     let (report, _) = json("audit verify", &other_endpoints).await;
     assert_eq!(report["result"], "INTACT", "unmodified logs must be intact: {report}");
 
-    // Wait until the node has reported its last line to the cluster, which takes about a second.
+    // Wait until the node has reported the last line of its audit log to the cluster, which takes
+    // about a second.
     let file = cluster.audit_log(1);
     let all_reported = async {
         loop {
@@ -98,7 +101,8 @@ async fn tampering_is_detected_after_node_is_killed() {
     let last_line = lines.len() as u64;
     assert!(last_line >= 5, "{log}");
 
-    // Each kind of tampering with the copy must be identified.
+    // Tamper with the copied audit log in several ways. `audit verify` must name the right fault
+    // each time.
     let dir = cluster.dir().to_owned();
     let single_fault = |name: &str, line: u64| vec![(name.to_owned(), Some(line), Some(line))];
     assert_eq!(verify_tampered(&lines, &other_endpoints, &dir, |_| ()).await, []);
@@ -125,7 +129,8 @@ async fn tampering_is_detected_after_node_is_killed() {
         single_fault("CUT_OFF", last_line)
     );
 
-    // Simulate a replacement node that finds the killed node's log in its directory.
+    // Put the killed node's audit log into another node's directory, as if that node had replaced
+    // the killed node and inherited its files.
     let inherited_log = cluster.audit_log(0).with_extension("jsonl.000001");
     std::fs::write(inherited_log, &log).expect("written");
     assert_eq!(faults(&json("audit verify", &other_endpoints).await.0), []);

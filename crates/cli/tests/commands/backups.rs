@@ -95,7 +95,8 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     let found = run("record --tenant acme find client alpha").await;
     assert_eq!(found["records"].as_array().map(Vec::len), Some(1), "{found}");
 
-    // Invitations, login records and the records of other tenants stay deleted.
+    // The restore must not bring back the deleted invitation, the record that is a login, or the
+    // other tenant's record.
     for (tenant, record) in
         [("acme", "invitation b"), ("acme", "login cookie"), ("other", "client web")]
     {
@@ -109,7 +110,8 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     let refused = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token).await);
     assert_eq!(refused["reason"], "REVOKED", "{refused}");
 
-    // `--replace` restores the value, but keeps the subject that the record has gained since.
+    // Give the record a new value and a subject. `--replace` restores the value from the backup,
+    // but the record keeps that subject.
     run("record --tenant acme put client app --value third --subject carol --lifetime 1d").await;
     assert_eq!(counts(&run(&format!("{restore} --replace")).await), [0, 3, 0, 1]);
     assert_eq!(read_value("acme", "client app").await.as_deref(), Some("first"));
@@ -141,7 +143,8 @@ async fn restore_tenant_rejects_backup_of_another_cluster() {
         assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
     }
 
-    // Advance this cluster's position far beyond that of the new cluster.
+    // Make enough writes that the old cluster's position is far ahead of the new cluster's
+    // position.
     for _ in 0..20 {
         json("record --tenant acme put client web --value x", &endpoints).await;
     }

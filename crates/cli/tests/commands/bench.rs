@@ -1,4 +1,4 @@
-//! Runs each benchmark at a small scale.
+//! Tests `jeton bench` by running each benchmark with a small workload.
 
 use std::path::Path;
 
@@ -30,7 +30,8 @@ async fn each_operation_benchmark_reports_throughput() {
         ("read --families 100 --unary", "families"),
         ("consume", "records"),
         ("lock --locks 100", "locks"),
-        // Run long enough for each caller to perform every operation in the mix.
+        // The `mixed` benchmark needs two seconds, so that each caller gets to perform every type
+        // of operation.
         ("mixed --families 100 --seconds 2", "families"),
     ] {
         let args = format!("bench {benchmark} --in-flight 4 --nodes 1 --warmup 0 -o json");
@@ -153,7 +154,8 @@ async fn sizes_benchmark_reports_and_plots_each_size() {
         for figure in figures {
             assert!(size[figure].as_f64() > Some(0.0), "{figure}: {size}");
         }
-        // The value is `null` if the families fit into memory that was already allocated.
+        // The memory per family is `null` if memory use did not grow, because the families fit into
+        // memory that was already allocated.
         let memory = &size["memory_bytes_per_family"];
         assert!(memory.is_null() || memory.as_f64() >= Some(0.0), "{size}");
         assert_eq!(size["memory_end_bytes"].as_array().map(Vec::len), Some(3), "{size}");

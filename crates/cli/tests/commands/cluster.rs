@@ -15,7 +15,7 @@ async fn three_nodes_bootstrap_and_transfer_leadership() {
     assert_eq!(members.len(), 3);
     assert!(members.iter().all(|member| member["role"] != "learner"), "{status}");
 
-    // Request the transfer at a follower.
+    // Send the request to transfer leadership to a follower rather than to the leader.
     let leader_index = cluster.leader(TEST_TIMEOUT).await.unwrap();
     let leader_id = cluster.status(leader_index).await.unwrap().node_id;
     let new_leader_id =
@@ -82,7 +82,7 @@ async fn check_and_status_report_failed_nodes() {
     let (healthy, exit) = wait_for_result(&all, "OK").await;
     assert_eq!((exit, healthy["problems"].as_array().unwrap().len()), (0, 0), "{healthy}");
 
-    // Losing one follower is a warning.
+    // If one follower is down, `jeton cluster check` reports a warning.
     let release = release().await;
     let leader = cluster.leader(TEST_TIMEOUT).await.unwrap();
     let victim = (leader + 1) % 3;
@@ -90,10 +90,11 @@ async fn check_and_status_report_failed_nodes() {
     let id = cluster.status(victim).await.unwrap().node_id;
     cluster.kill(victim).await.unwrap();
 
-    // The leader reports the failure to its followers, so querying only a follower gives the same
-    // result as querying all nodes.
+    // The leader informs its followers that the killed member is unreachable. So checking only one
+    // follower gives the same result as checking all nodes.
     for target in [&all, &endpoints[follower]] {
-        // Until the leader detects the failure, the check reports only a missing response.
+        // Poll until the leader has noticed the killed member (`member_silent`). Before that, the
+        // check only reports that a node did not respond.
         let (warned, exit) = wait_for_report(target, |report| {
             let problem = &report["problems"][0];
             (problem["kind"].as_str(), problem["node_id"].as_u64())
@@ -137,7 +138,8 @@ async fn check_and_status_report_failed_nodes() {
     assert_eq!((code(&all_down), line.lines().count()), (2, 1), "{line}");
     assert!(line.starts_with("CRITICAL: ") && line.contains("does not answer"), "{line}");
 
-    // A misspelt flag gives the exit code for UNKNOWN, not for CRITICAL.
+    // With a misspelt flag, `cluster check` must exit with the monitoring status UNKNOWN (3), not
+    // CRITICAL (2).
     assert_eq!(code(&jeton("cluster check --tiemout 1s", &all).await), 3, "nothing was checked");
 }
 

@@ -97,7 +97,8 @@ async fn dev_node_applies_set_flags() {
     let mut lines = BufReader::new(dev.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "One node serves").await;
 
-    // With `redis_subjects` set, revoking a user deletes the user's web session.
+    // The setting `redis_subjects` links Redis keys to their users, so revoking a user deletes the
+    // key of that user's web session.
     let mut redis = BufReader::new(TcpStream::connect(&listen).await.unwrap());
     let mut send = async |command: &str| {
         redis.write_all(command.as_bytes()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Runs the demo at a small scale.
+//! Tests `jeton demo` by running it with a small workload.
 
 use super::{code, jeton, parse_json_output, stderr_text};
 

@@ -55,8 +55,8 @@ impl EncryptedCluster {
         }
     }
 
-    /// Waits until every member reports the expected value of `encrypted` and has no old files left
-    /// to rewrite. Returns the members' statuses.
+    /// Waits until every member's encryption status equals `encrypted`, and no member has files
+    /// left to rewrite for the key change. Returns the members' statuses.
     async fn wait_for_key_change(&self, encrypted: bool) -> Value {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
@@ -295,8 +295,8 @@ async fn key_change_preserves_history_and_invalidates_old_key() {
         assert_eq!(count_login_events(&endpoints).await, logins, "{keys:?}");
         nodes.stop().await;
 
-        // Combine the earlier directory and its keys with the current history files. The old keys
-        // must not decrypt any event.
+        // Put the current login history files into the copy of the data directory from before the
+        // key change. The encryption keys of that copy must not decrypt any event.
         copy(&data, &current).await;
         std::fs::remove_dir_all(&data).unwrap();
         copy(&earlier, &data).await;
@@ -307,7 +307,8 @@ async fn key_change_preserves_history_and_invalidates_old_key() {
         assert_eq!(count_login_events(&endpoints).await, 0, "{keys:?}");
         nodes.stop().await;
 
-        // Restore the current directory for the next round, which starts with only the new key.
+        // Put the up-to-date data directory back. The next iteration starts from it, with only the
+        // newest encryption key configured.
         std::fs::remove_dir_all(&data).unwrap();
         copy(&current, &data).await;
         [&earlier, &current].iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
@@ -388,7 +389,8 @@ async fn plaintext_files_are_rejected_by_server_and_offline_commands() {
         let output = jeton(&format!("{args} {key}"), "").await;
         let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), stderr_text(&output));
         assert!(code(&output) == 0 && text.contains("is not encrypted"), "{args}: {text}");
-        // Only `recover` and `backup restore` create the directory.
+        // Remove the output directory. Ignore errors, because of the commands in this loop only
+        // `recover` and `backup restore` create it.
         let _ = std::fs::remove_dir_all(format!("{home}/made"));
     }
 }

@@ -41,7 +41,8 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
         "{dry_run}"
     );
 
-    // With `--all-or-nothing`, one suspended user stops the whole import.
+    // With `--all-or-nothing`, no token is imported if even one of the tokens belongs to a
+    // suspended user.
     json("suspend --tenant acme --subject user9", &endpoints).await;
     let (stopped, exit) = json(&import(&valid_file, "--all-or-nothing"), &endpoints).await;
     assert_eq!((exit, &stopped["result"]), (1, &json!("STOPPED")), "{stopped}");
@@ -156,15 +157,16 @@ async fn reimport_applies_new_revocations_and_revives_no_token() {
     assert_eq!((exit, &real["imported"], &real["logged_out"]), (0, &json!(2), &json!(1)), "{real}");
     assert_eq!(active_tokens(0..5, &endpoints).await, [0, 1]);
 
-    // Since the first import, Bob has logged out in the old store. Ann has revoked token 5 in Jeton
-    // before it was imported.
+    // Two things happen before the second import. Bob logs out in the old token store, and Ann
+    // revokes token 5 in Jeton, although that token has not been imported yet.
     jeton_with_stdin("token revoke --client web -", &endpoints, &token(5)).await;
     let second = [(0, "ann,,f"), (1, "bob,,t"), (5, "ann,,f"), (6, "ann,,f")];
     let (report, exit) = json(&import(&second, ""), &endpoints).await;
     assert_eq!((exit, &report["ended"]), (0, &json!(1)), "{report}");
     assert_eq!(active_tokens(0..7, &endpoints).await, [0, 6]);
 
-    // Token 0 has now expired. The row that assigns Ann's token 6 to Bob is an error.
+    // In the third import, token 0 has expired. The other row claims that Ann's token 6 belongs to
+    // Bob, and must be reported as an error.
     let (report, exit) =
         json(&import(&[(0, "ann,2020-01-01,f"), (6, "bob,,f")], ""), &endpoints).await;
     assert_eq!((exit, &report["problems"][0]["line"]), (1, &json!(3)), "wrong user: {report}");
@@ -189,13 +191,14 @@ async fn import_with_idle_flag_lets_rotation_extend_expiry() {
         &jeton_with_stdin("token rotate --client web - -o json", &endpoints, &token(0)).await,
     );
 
-    // After a rotation, the tenant's maximum of 400 days and the 90 idle days apply.
+    // After its first rotation, the imported family has the tenant's maximum lifetime of 400 days,
+    // and the idle lifetime of 90 days from `--idle`.
     let day = |name: &str| rotated[name].as_u64().expect("a time") / DAY_MS;
     let days_between = day("expires_at_unix_ms") - day("idle_expires_at_unix_ms");
     assert!(days_between.abs_diff(400 - 90) <= 1, "{rotated}");
 
-    // Both tokens have now expired in the old store. Only the family that was never rotated in
-    // Jeton is revoked.
+    // Import both tokens again, this time marked as expired. The import revokes only the family
+    // whose token was never rotated in Jeton.
     let expired_import = jeton_with_stdin(import, &endpoints, &table("2020-01-01")).await;
     assert_eq!(parse_json_output(&expired_import)["ended"], 1);
     assert_eq!(json("token count --subject a", &endpoints).await.0["families"], 1);

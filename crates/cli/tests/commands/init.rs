@@ -83,7 +83,8 @@ async fn init_on_one_node_forms_three_node_cluster() {
     let waiting_endpoint = cluster.endpoints().remove(waiting_index);
     wait_for_state(&waiting_endpoint, "WAITING").await;
 
-    // A cluster already exists, so the advice must be to add the node, not to initialize it.
+    // A cluster already exists, so `cluster check` at the waiting node must recommend `cluster
+    // add`, not `cluster init`.
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let (checked, _) = json("cluster check", &waiting_endpoint).await;
@@ -102,7 +103,8 @@ async fn init_on_one_node_forms_three_node_cluster() {
         assert_eq!(code(&listed), 0, "{}", stderr_text(&listed));
     }
 
-    // Several endpoints are rejected, since a retry at another node could form a second cluster.
+    // `cluster init` accepts only one endpoint, because a retry at another node could form a second
+    // cluster.
     let several = jeton("cluster init", &endpoints.join(",")).await;
     assert_eq!(code(&several), 2, "{}", stderr_text(&several));
     assert!(stderr_text(&several).contains("one endpoint"), "{}", stderr_text(&several));

@@ -95,7 +95,8 @@ async fn lock_run_holds_lock_and_returns_exit_code() {
         tokio::time::timeout(TEST_TIMEOUT, holder.wait()).await.expect("jeton exits in time");
     assert_eq!(exit_status.expect("an exit status").code(), Some(143), "SIGTERM");
 
-    // `${IFS}` stands in for a space, because the helper splits arguments at whitespace.
+    // The shell expands `${IFS}` to whitespace. A literal space would not work, because the test
+    // helper `jeton` splits its arguments at spaces.
     let out = jeton("lock run l --tenant acme -- sh -c exit${IFS}7", &endpoints).await;
     assert_eq!(code(&out), 7, "{}", stderr_text(&out));
     let (status, _) = json("lock status l --tenant acme", &endpoints).await;
@@ -110,8 +111,8 @@ async fn command_that_ignores_sigterm_is_killed() {
     let (holder, line) = spawn_holder(&endpoints, &flags, script).await;
     assert_eq!(line, "runs");
 
-    // Without the node, renewals fail. The holder must detect by its own clock that the lease is
-    // expiring.
+    // Kill the only node, so that the lease can't be renewed. `jeton lock run` must notice by its
+    // own clock that the lease is about to expire.
     cluster.kill(0).await.expect("the node is killed");
     assert_eq!(wait_for_exit(holder).await, 137, "SIGKILL");
 }

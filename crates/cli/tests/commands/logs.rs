@@ -70,7 +70,8 @@ async fn security_event_is_not_logged_again_after_restart() {
     let reused = parse_json_output(&jeton_with_stdin(rotate, &endpoints, stolen).await);
     assert_eq!(reused["reason"], "REUSED");
 
-    // The restarted node replays the reuse from its write-ahead log, but must not report it again.
+    // On restart, the node applies the token reuse again from its write-ahead log. It must not log
+    // the security event a second time.
     cluster.kill(0).await.unwrap();
     cluster.restart(0).unwrap();
     cluster.wait_ready(TEST_TIMEOUT).await.unwrap();

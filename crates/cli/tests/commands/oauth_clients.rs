@@ -8,7 +8,8 @@ async fn client_secrets_rotate_with_overlap() {
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
 
-    // A secret needs an existing client, and a client needs at least one permission.
+    // Two commands must fail: adding a secret to an OAuth client that doesn't exist, and creating a
+    // client without any permission.
     let unknown = jeton("oauth-client secret add web --tenant acme", &endpoints).await;
     assert_eq!(code(&unknown), 2);
     assert!(
@@ -35,7 +36,8 @@ async fn client_secrets_rotate_with_overlap() {
     let secret = first["secret"].as_str().expect("a new secret is printed");
     assert!(secret.starts_with("jsec_") && secret.len() > 40, "{first}");
 
-    // Add a second secret, which lets the first expire in a day, and a third by its hash.
+    // Add a second secret, and make the first secret expire in a day. Then add a third secret by
+    // passing only its SHA-256 hash.
     let args = "oauth-client secret add web --tenant acme --others-end-in 1d";
     assert_eq!(json(args, &endpoints).await.0["number"], 2);
     let hash = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 
-/// The archived log uses the features of level 9: extensible log entries, and writes that are
-/// conditional on the position at which a record was created.
+/// The write-ahead log in the test archive uses two features of level 9. Its entries have the
+/// extensible format, and some writes apply only if their record was created at a given position.
 #[tokio::test]
 async fn log_of_commit_9aea81b_replays_with_same_results() {
     let dir = tempfile::tempdir().unwrap();
@@ -33,8 +33,8 @@ async fn log_of_commit_9aea81b_replays_with_same_results() {
         assert!(Instant::now() < deadline, "the node did not become ready");
     }
 
-    // In the archived log, Ann's lock record expired and Ben created a new one. Ann's late deletion
-    // must not have removed Ben's record.
+    // In the archived log, a record serves as a lock. Ann's record expired, Ben created a record
+    // under the same key, and only then did Ann try to delete hers. Ben's record must still exist.
     let get = "record --tenant acme --timeout 60s get lock report";
     let (lock, exit) = json(get, client).await;
     let actual = (lock["value"].as_str(), lock["version"].as_u64(), exit);

@@ -66,7 +66,8 @@ impl Node {
             let (report, _) = json("cluster check", &self.address).await;
             let reported_kinds =
                 report["problems"].as_array().unwrap().iter().map(|problem| &problem["kind"]);
-            // Ignore `host_stalls`, which a busy test machine causes.
+            // Ignore the problem `host_stalls`, which a node reports whenever the test machine is
+            // overloaded.
             let mut reported_kinds: Vec<_> =
                 reported_kinds.filter(|kind| *kind != "host_stalls").collect();
             reported_kinds.sort_by_key(|kind| kind.as_str());

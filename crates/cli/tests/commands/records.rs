@@ -14,7 +14,8 @@ async fn authorization_code_can_be_consumed_only_once() {
     assert!(created["position"].is_string(), "positions are strings: {created}");
     assert_eq!(code(&jeton(put, &endpoints).await), 1, "the record already exists");
 
-    // A failed precondition doesn't consume the code. The right client can consume it once.
+    // An attempt with the wrong OAuth client fails the precondition, and leaves the authorization
+    // code unused. The right client can then consume the code exactly once.
     let (refused, exit) = json("record consume code c --if client=evil", &endpoints).await;
     assert_eq!((refused["reason"].as_str(), exit), (Some("PRECONDITION_FAILED"), 1));
     let (first, exit) = json("record consume code c --if client=web", &endpoints).await;
@@ -51,13 +52,14 @@ async fn guess_limits_and_dpop_proof_expiry_are_enforced() {
     assert_eq!((kinds["kinds"][0]["misses_per_guesser"].as_u64(), exit), (Some(1), 0));
     json("record put device d --value grant --lifetime 1m --index WDJB", &endpoints).await;
 
-    // A kind with a guess limit can only be read by a look-up that names the guesser.
+    // If a kind limits failed look-ups, `record get` is rejected. Its records must be read with
+    // `record look-up`, where `--guesser` identifies the requester.
     let without_guesser = jeton("record get device d", &endpoints).await;
     assert_eq!(code(&without_guesser), 2, "{}", stderr_text(&without_guesser));
     let (found, exit) = json("record look-up device WDJB --index --guesser ip", &endpoints).await;
     assert_eq!((found["value"].as_str(), exit), (Some("grant"), 0));
 
-    // After too many misses, even the correct code is refused.
+    // After too many failed look-ups, even a look-up with the correct user code is refused.
     for _ in 0..2 {
         let missed = jeton("record look-up device AAAA --index --guesser ip", &endpoints).await;
         assert_eq!(code(&missed), 1, "{}", stderr_text(&missed));
@@ -96,7 +98,8 @@ async fn record_made_from_a_code_is_revoked_with_its_grant() {
     let (after, _) = json("record get token t", &endpoints).await;
     assert_eq!(after["expires_at_unix_ms"].as_u64(), Some(expires_at));
 
-    // The token has inherited the code's grant, and keeps it after the update.
+    // The token's record has inherited the authorization code's grant, and the update has not
+    // changed that. So revoking the grant revokes the record.
     json("revoke --grant consent-17", &endpoints).await;
     let gone = jeton("record get token t", &endpoints).await;
     assert_eq!(code(&gone), 1, "{}", stderr_text(&gone));
@@ -110,7 +113,8 @@ async fn record_is_revoked_with_its_root_family() {
     let (created, _) = json("token create --subject alice --client web", &endpoints).await;
     let family = created["family"].as_str().expect("an id");
 
-    // Write one record with each flag. Only `--family-root` makes a record end with the family.
+    // Write one record with `--family` and one with `--family-root`. Only the second record is
+    // revoked together with the family.
     for flag in ["family", "family-root"] {
         json(
             &format!("record put token {flag} --value v --lifetime 1h --{flag} {family}"),

@@ -142,8 +142,8 @@ async fn revocations_match_the_ip_and_region_of_logins() {
     assert_eq!(count_matches("--region eu").await, (Some(1), Some(1)));
     assert_eq!(count_matches("--region us --ip 10.0.0.0/8").await, (Some(0), Some(1)));
 
-    // A revocation matches the address from which a family was last used. One family moves into the
-    // address range, and then another moves out of it.
+    // `revoke --ip` matches the IP address from which a family was last used. Rotate one family's
+    // token from inside the address range, and then another family's token from outside it.
     let rotate = async |created: &serde_json::Value, ip: &str| {
         let rotate = format!("token rotate --tenant acme --client web --ip {ip} -o json -");
         parse_json_output(

@@ -91,6 +91,7 @@ async fn suspended_token_is_valid_again_after_resume() {
 
     let (required, exit) = json("reauthenticate --tenant acme alice", &endpoints).await;
     assert_eq!((required["result"].as_str(), exit), (Some("REQUIRED"), 0));
-    // The family has no time of authentication, so it stays active.
+    // `reauthenticate` doesn't revoke this family, because the family doesn't record when its user
+    // authenticated.
     assert_eq!(code(&jeton_with_stdin(validate, &endpoints, token).await), 0);
 }

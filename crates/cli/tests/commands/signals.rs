@@ -74,8 +74,8 @@ async fn sighup_reloads_certificates() {
 
     write_certificate("new.test");
     signal(&server, Signal::HUP);
-    // A server also rereads its files every 30 s. The timeout is shorter, so the test passes only
-    // if the signal causes the reload.
+    // A server also rereads its certificate files every 30 s. This timeout is shorter than that, so
+    // the test passes only if SIGHUP causes the reload.
     let wait_for_reload = timeout(
         Duration::from_secs(20),
         wait_for_line(&mut lines, "the new certificate is in use"),
@@ -186,7 +186,8 @@ async fn signal_to_lock_run_terminates_its_command() {
         signal(&holder, kind);
         holder.wait().await.unwrap();
 
-        // Both processes must have exited by the time that another caller gets the lock.
+        // The shell and its worker process must both have exited by the time that another caller
+        // gets the lock.
         let next = format!("lock run {name} --wait 30s -- true");
         let next = jeton(&next, &endpoints).await;
         assert_eq!(code(&next), 0, "{}", stderr_text(&next));
@@ -219,7 +220,8 @@ async fn nodes_of_a_killed_benchmark_exit_and_the_next_command_cleans_up() {
     wait_until("the nodes exit by themselves", || count_nodes_in(dir.path()) == 0).await;
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "the nodes' files remain");
 
-    // The next command removes the benchmark's directory, and creates a new one.
+    // `jeton dev` removes the temporary directory that the killed benchmark left behind, and
+    // creates a directory of its own.
     let listen = jeton_harness::ports::free_address().unwrap().to_string();
     let mut dev =
         command(&["dev", "--listen", &listen], &variables).stderr(Stdio::piped()).spawn().unwrap();

@@ -47,8 +47,8 @@ async fn assert_clean_stop(args: &str, trigger: &str, signal: Signal) {
         panic!("{args} ended without {trigger:?}:\n{output}");
     };
     tokio::time::timeout(TEST_TIMEOUT, wait_for_trigger).await.expect("the trigger is printed");
-    // The command starts three nodes, but the last one may not yet show its command line in
-    // `/proc`.
+    // The command starts three nodes. Require only two, because the third may not yet show its
+    // command line in `/proc`.
     assert!(count_nodes_in(dir.path()) >= 2, "{args}: no nodes");
 
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("still running");

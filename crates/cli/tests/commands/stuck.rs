@@ -11,7 +11,8 @@ use tokio::time::timeout;
 
 use super::TEST_TIMEOUT;
 
-/// Runs `jeton` in `dir` until it logs that it is waiting for `source`, and then stops it.
+/// Starts `jeton` in `dir`, and asserts that it logs being blocked on `source`, such as a file or a
+/// key command. Then stops the process.
 async fn assert_waits_for(dir: &Path, args: &str, last_arg: &str, source: &str) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_jeton"))
         .args(args.split_whitespace().chain([last_arg]))
@@ -36,8 +37,8 @@ async fn assert_waits_for(dir: &Path, args: &str, last_arg: &str, source: &str) 
     kill_process(pid, Signal::TERM).expect("the process can be signalled");
     timeout(TEST_TIMEOUT, child.wait()).await.expect("jeton stops").expect("an exit status");
 
-    // If the key command were still running, it would keep standard error open, and reading to the
-    // end would time out.
+    // The subprocess that supplies the encryption key must have exited, too. Otherwise it would
+    // keep standard error open, and reading to the end would time out.
     let drain_stderr = async { while let Ok(Some(_)) = lines.next_line().await {} };
     timeout(TEST_TIMEOUT / 2, drain_stderr).await.expect("nothing is left running");
 }

@@ -94,7 +94,8 @@ async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
 
     log_in().await;
     assert_eq!(json("subject erase alice --tenant acme", &endpoints).await.1, 0);
-    // The node may not have started the erasure yet, and must finish it after the restart.
+    // Kill the node, possibly before it has erased the subject from its login history. The node
+    // must complete the erasure after the restart.
     cluster.kill(0).await.expect("the node is killed");
     cluster.restart(0).expect("the node starts");
     cluster.wait_ready(TEST_TIMEOUT).await.expect("the node gets ready");
@@ -103,7 +104,8 @@ async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
         assert!(Instant::now() < deadline, "the history keeps {} bytes", history_bytes(&data));
     }
 
-    // Put the subject into a base file, a redo file, the log and a partially transferred file.
+    // Make the subject's data appear in every type of file: a base file, a checkpoint (`redo`
+    // file), the write-ahead log, and a partially received base file.
     log_in().await;
     for args in ["cluster checkpoint --base", "tenant create other", "cluster checkpoint"] {
         assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
@@ -116,9 +118,10 @@ async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
     assert_eq!(exit, 0, "{written}");
     assert!(history_bytes(&data) < 1_500, "the history keeps {} bytes", history_bytes(&data));
 
-    // Base and redo files are compressed and can't be searched, so check that the older ones are
-    // deleted. The newest base file still has the rows that, according to the manual, outlast an
-    // erasure. Search the other files for the subject's name.
+    // Look for files that may still contain the erased subject. Base files and checkpoints (`redo`
+    // files) are compressed and can't be searched, so check that the older ones have been deleted.
+    // Skip the newest base file: it has the rows that, as the manual documents, an erasure keeps.
+    // Search all other files for the subject's name.
     let base = written["base_index"].as_u64().expect("an index");
     let is_leftover = |(path, content): &(PathBuf, Vec<u8>)| {
         let name = path.file_name().expect("a name").to_string_lossy();
@@ -150,7 +153,8 @@ async fn erasure_reports_a_remaining_suspension() {
     let text = String::from_utf8_lossy(&erased.stdout);
     let (_, advice) = text.split_once("lift the suspension: jeton ").expect("advice");
 
-    // Logins are refused until the command that the erasure suggested has been run.
+    // The erased user is still suspended, and can log in only after the `jeton resume` command that
+    // `subject erase` printed has been run.
     let login = "token create --tenant acme --subject alice --client web";
     assert_ne!(code(&jeton(login, &endpoints).await), 0);
     assert_eq!(json(advice.trim(), &endpoints).await.1, 0, "{advice}");

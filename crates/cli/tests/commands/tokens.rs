@@ -88,7 +88,8 @@ async fn tenant_set_changes_only_the_given_settings() {
     assert_eq!(set["grace_default_ms"], 10_000);
     assert_eq!((created["shadow"].as_bool(), set["shadow"].as_bool()), (Some(false), Some(true)));
 
-    // The change above has raised the version, so the version at creation is outdated.
+    // `tenant set` has raised the tenant's version, so a change that expects the original version
+    // must fail.
     let version = created["version"].as_u64().unwrap();
     let outdated_change =
         jeton(&format!("tenant set acme --shadow false --if-version {version}"), &endpoints).await;
@@ -162,7 +163,8 @@ async fn families_are_capped_listed_and_counted() {
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme --families-max-soft 3", &endpoints).await;
 
-    // The fourth family exceeds the soft quota and the cap, and evicts the oldest family.
+    // The tenant's soft quota and the user's cap are both three families. So creating a fourth
+    // family reports the exceeded quota, and revokes the oldest family.
     let create = "token create --tenant acme --subject alice --client web --attribute region=eu";
     let mut created = Vec::new();
     for n in 0..4 {

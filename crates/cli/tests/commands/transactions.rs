@@ -31,7 +31,8 @@ async fn code_is_exchanged_in_one_transaction() {
     let (valid, _) = json(&format!("token validate {token}"), &endpoints).await;
     assert_eq!(valid["result"], "ACTIVE", "{valid}");
 
-    // The second run fails: the consent exists now, and the document has no other branch.
+    // Repeating the transaction fails. Its condition requires that the consent record is absent,
+    // and it defines no operations for the case that the condition is unmet.
     let again = jeton_with_stdin(transact, &endpoints, exchange).await;
     assert_eq!((code(&again), parse_json_output(&again)["unmet"].as_u64()), (1, Some(0)));
 

@@ -69,7 +69,8 @@ async fn empty_criterion_is_refused_and_revokes_nothing() {
     let create = ["token", "create", "--subject", "bob", "--client", "web", "--region", "eu"];
     let bob = parse_json_output(&run(&create, &variables).await);
 
-    // If the empty criterion were ignored, these commands would revoke bob's token.
+    // Each command has one flag with an empty value, and must be rejected. If that flag were
+    // ignored instead, `--client web` alone would revoke bob's token.
     for args in [
         ["revoke", "--subject", "", "--client", "web"],
         ["revoke", "--region", "", "--client", "web"],
@@ -147,7 +148,8 @@ async fn time_flags_accept_seconds_milliseconds_and_rfc_3339() {
         ("revoke --client web --jti a --expires-at", 0),
         ("revoke --subject bob --dry-run --created-before", 0),
         ("check --subject bob --issued-at", 0),
-        // The DPoP proof has expired, so the command refuses it with exit code 1.
+        // The test's time is in the past, so `seen-once` parses it but refuses the DPoP proof as
+        // expired, with exit code 1.
         ("record seen-once dpop --issuer web --id a --expires-at", 1),
     ] {
         for time in ["1700000000", "1700000000000", "2023-11-14T22:13:20Z"] {
@@ -255,7 +257,8 @@ async fn command_exits_quietly_on_a_closed_pipe() {
         .unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
 
-    // Retry, because the watch may not have started yet.
+    // Repeat the revocation until `jeton watch` prints a line, because the watch may not have
+    // started yet.
     let line = loop {
         jeton("revoke --subject alice", &endpoints).await;
         let line = tokio::time::timeout(Duration::from_millis(500), lines.next_line()).await;
@@ -266,8 +269,8 @@ async fn command_exits_quietly_on_a_closed_pipe() {
     assert!(line.contains("CUTOFF"), "{line}");
 
     drop(lines);
-    // Its output pipe is closed now, so the command must exit, even though it has nothing more to
-    // write.
+    // The pipe that `jeton watch` writes to is now closed. The process must notice that and exit,
+    // even though it has nothing more to write.
     let exit_status = tokio::time::timeout(TEST_TIMEOUT, watch.wait()).await.expect("jeton exits");
     assert_eq!(exit_status.unwrap().code(), Some(0));
     let mut stderr = String::new();

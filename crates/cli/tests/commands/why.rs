@@ -161,7 +161,8 @@ async fn login_history_is_available_while_any_node_stores_it() {
     let token = login["token"].as_str().unwrap();
     json(&format!("token revoke --client web {token}"), &endpoints).await;
 
-    // Expect two events: the login and the revocation. A busy node may not respond at once.
+    // Poll until all three nodes report both events, the login and the revocation. A busy node may
+    // miss the first queries.
     let deadline = Instant::now() + TEST_TIMEOUT;
     while count_events_and_complete_nodes(&endpoints).await != (2, 3) {
         assert!(Instant::now() < deadline, "not every node has the history");

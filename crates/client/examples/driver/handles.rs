@@ -1,4 +1,5 @@
-//! The named clients, leases, views and watchers that conformance stories create.
+//! Holds the clients, leases, views and watchers that a conformance test scenario creates, so that
+//! its later steps can refer to them by name.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::operations;
 use crate::request::{DriverError, Request, Result, with};
 
-/// The call timeout that the manual uses. The client itself has no default.
+/// The timeout of each call, as in the manual's examples. The Rust client has no default timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client and its call timeout.
@@ -40,17 +41,18 @@ impl Connection {
     }
 }
 
-/// Maps the names that a story has chosen to its objects of one type.
+/// Open objects of one type, such as leases, keyed by the names that the test scenario gave them.
 type Registry<T> = RefCell<HashMap<String, T>>;
 
-/// The objects that stay open between the requests of a story.
+/// The clients, leases, views and watchers that stay open between the steps of a conformance test
+/// scenario.
 pub struct Handles {
     default_connection: Connection,
     clients: Registry<Connection>,
     leases: Registry<Lease>,
     views: Registry<Rc<RevocationView>>,
     watchers: Registry<Rc<Mutex<Watcher>>>,
-    /// The calls in progress, by request id.
+    /// Handles for cancelling the calls in progress, keyed by the id of their JSON request.
     pub running: Registry<AbortHandle>,
 }
 
@@ -72,9 +74,10 @@ impl Handles {
         }
     }
 
-    /// Executes one request of a story, and returns the JSON response.
+    /// Executes one step of a conformance test scenario, and returns the JSON response.
     pub async fn perform(&self, request: Request<'_>) -> Result<Value> {
-        // In Rust, a misspelt option is a compile error.
+        // This step tests how a client handles a misspelt option. In Rust that is a compile error,
+        // so report that the call can't be written.
         if request.0.get("misspelt").is_some() {
             return Err(DriverError::Untypable);
         }
@@ -161,8 +164,8 @@ impl Handles {
     }
 }
 
-/// Opens a revocation view, and waits until it is fresh unless the request sets `unloaded`. Returns
-/// the view and the outcome to report.
+/// Opens a view of the tenant's revocations. Waits until the view is up to date, unless the request
+/// has the option `unloaded`. Returns the view, and the outcome to report to the test runner.
 async fn open_view(
     tenant: &Tenant,
     request: Request<'_>,
@@ -220,7 +223,8 @@ async fn run_single_flight(
     }
 }
 
-/// Waits for the watcher's next snapshot or event, and skips freshness notices.
+/// Waits for the watcher's next snapshot or revocation event. Skips the notices that only confirm
+/// that the watcher is up to date.
 async fn next_notice(watcher: &mut Watcher) -> Result<Value> {
     loop {
         return Ok(match watcher.try_next().await? {

@@ -1,8 +1,9 @@
 //! The conformance driver of the Rust client. `conformance/run` sends it the steps of test
 //! scenarios, called stories, as JSON lines. See `conformance/README.md`.
 //!
-//! The driver passes arguments on unchanged, so that the stories test the client's validation. It
-//! reports `untypable` for an argument that Rust's types rule out, and for a dropped handle.
+//! The driver passes arguments to the client unchanged, so that the stories test the client's
+//! validation. It responds with `untypable` if a step would not compile in Rust, because an
+//! argument has the wrong type or an object is used after it was dropped.
 
 mod handles;
 mod operations;

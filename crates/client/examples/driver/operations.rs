@@ -1,5 +1,5 @@
-//! Handles the requests that map to one tenant operation. Listings return only their first page,
-//! which is enough for every story.
+//! Executes the test steps that each call one operation of a tenant. List operations return only
+//! their first page, which is enough for every conformance scenario.
 
 use std::time::Duration;
 
@@ -312,7 +312,8 @@ fn parse_family_filter(request: Request<'_>) -> Result<Families> {
     })
 }
 
-/// Parses the subject to suspend. `suspend` takes a validated id, so an invalid id is `Untypable`.
+/// Parses the subject to suspend. Fails with `Untypable` if the subject is invalid: `suspend`
+/// accepts only an already validated id, so no Rust program could make that call.
 fn parse_suspendable(request: Request<'_>) -> Result<Suspendable> {
     let subject = SubjectId::new(request.text("subject")?);
     subject.map(Suspendable::Subject).map_err(|_| DriverError::Untypable)

@@ -45,7 +45,7 @@ impl<'a> Request<'a> {
         self.0[name].as_array().into_iter().flatten().map(Self)
     }
 
-    /// Reads a field with `read`. Returns `None` if the field is absent.
+    /// Parses the field `name` with the function `read`. Returns `None` if the field is absent.
     pub fn optional<T>(self, name: &str, read: fn(Self, &str) -> Result<T>) -> Result<Option<T>> {
         self.0.get(name).map(|_| read(self, name)).transpose()
     }
@@ -94,8 +94,8 @@ impl<'a> Request<'a> {
         self.text(name)?.as_bytes().try_into().map(RequestId).map_err(|_| DriverError::Untypable)
     }
 
-    /// Parses the `token` field. A malformed token is reported as `NotFound`, because the manual
-    /// maps both malformed and unknown tokens to `invalid_grant`.
+    /// Parses the request's `token` field. Reports a malformed token as `NotFound`, like an unknown
+    /// token, because the manual has servers respond to both with `invalid_grant`.
     pub fn token(self) -> Result<RefreshToken> {
         RefreshToken::parse(self.text("token")?).map_err(|_| Refusal::NotFound.into())
     }

@@ -17,7 +17,8 @@ use crate::transport::retry::RetryPolicy;
 /// The data that [`Admin::check_audit_lines`] needs to verify one line of an audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditLine {
-    /// The id of the chain that the line belongs to.
+    /// The id of the audit log that contains the line. A log is a chain of lines that are linked by
+    /// their MACs.
     pub chain: ChainId,
     /// The SHA-256 hash of the part of the line that precedes its MAC.
     pub sha256: [u8; 32],
@@ -25,7 +26,8 @@ pub struct AuditLine {
     pub code: Mac,
 }
 
-/// The last line of a node's audit log that the node has reported to the cluster.
+/// The cluster's record of one node's audit log. It identifies the last line that the node has
+/// reported writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditChain {
     /// The chain's id.
@@ -34,7 +36,8 @@ pub struct AuditChain {
     pub node: u64,
     /// Number of the log's last line.
     pub sequence: u64,
-    /// The time at which the node reported the line `sequence` to the cluster.
+    /// The time at which the node reported its last line, the one numbered `sequence`, to the
+    /// cluster.
     pub told_at: UnixMs,
     /// The MAC of the log's last line.
     pub code: Mac,
@@ -67,8 +70,8 @@ impl Admin {
         })
     }
 
-    /// Verifies audit lines. Returns whether each line is authentic, and the state of all audit
-    /// logs.
+    /// Verifies the MACs of lines from audit logs. Returns whether each line is authentic, and for
+    /// every audit log the last line that its node has reported to the cluster.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).

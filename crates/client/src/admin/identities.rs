@@ -54,7 +54,7 @@ pub struct ReleasedStream {
     pub disabled: bool,
 }
 
-/// Decodes released streams from the cluster's response.
+/// Decodes the response's list of Shared Signals streams that have lost their owner.
 pub(super) fn decode_released_streams(streams: Vec<pb::ReleasedStream>) -> Vec<ReleasedStream> {
     let decode =
         |pb::ReleasedStream { tenant, id, disabled }| ReleasedStream { tenant, id, disabled };
@@ -99,8 +99,8 @@ impl Identity {
         })
     }
 
-    /// Grants `role` in `tenant`, or in all tenants if `tenant` is `None`. The grant takes effect
-    /// when you store the identity with [`Admin::set_identity`].
+    /// Gives the identity `role` in `tenant`, or in all tenants if `tenant` is `None`. The change
+    /// takes effect when you store the identity with [`Admin::set_identity`].
     pub fn grant(&mut self, role: Role, tenant: Option<TenantId>) {
         let grant = Grant { role, tenant };
         if !self.grants.contains(&grant) {
@@ -109,7 +109,8 @@ impl Identity {
     }
 }
 
-/// Encodes the existing `keys`, followed by the `new` key if there is one.
+/// Converts API keys or client secrets to protobuf: first the existing `keys`, and then `new`, the
+/// hash and expiry time of a key to add.
 pub(super) fn encode_keys(
     keys: &[HeldKey],
     new: Option<(KeyHash, Option<UnixMs>)>,
@@ -167,8 +168,8 @@ impl Admin {
         Ok(self.set_identity_with_streams(identity, new_key, deadline).await?.0)
     }
 
-    /// Creates or replaces an identity like [`Admin::set_identity`]. Returns the stored identity
-    /// and the streams that it no longer owns.
+    /// Creates or replaces an identity like [`Admin::set_identity`]. Returns the stored identity,
+    /// and the Shared Signals streams that it owned but may no longer own after this change.
     ///
     /// # Errors
     /// [`Error::Failed`] with `ABORTED` if the identity was changed meanwhile, and the [common
@@ -201,7 +202,8 @@ impl Admin {
         self.remove_identity_with_streams(identity, deadline).await.map(drop)
     }
 
-    /// Removes an identity if its version is unchanged, and returns the streams that it owned.
+    /// Removes an identity, and returns the Shared Signals streams that it owned. The stored
+    /// version must still equal [`Identity::version`].
     ///
     /// # Errors
     /// [`Error::Failed`] with `ABORTED` if the identity was changed meanwhile, and the [common

@@ -1,4 +1,5 @@
-//! Turns local checks on and off.
+//! Turns local checks on and off. With local checks, a node confirms that an access token or
+//! session is active without contacting the leader.
 
 use jeton_wire::pb::admin_v1 as pb;
 

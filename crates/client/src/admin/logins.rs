@@ -31,11 +31,12 @@ pub struct LoginHistory {
     /// The current state of the families that `events` refer to, including why they ended. Families
     /// that the cluster no longer stores are omitted.
     pub logins: Vec<FamilyView>,
-    /// The completeness of each member's history.
+    /// For each member of the cluster, how far back its history of logins reaches, and whether it
+    /// has lost events.
     pub members: Vec<MemberHistory>,
 }
 
-/// The completeness of one member's history of logins.
+/// How far back one member's history of logins reaches, and whether the member has lost events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberHistory {

@@ -18,7 +18,7 @@ use crate::transport::retry::RetryPolicy;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OauthClient {
-    /// The tenant whose tokens the client may use.
+    /// The tenant whose tokens this OAuth client may revoke or introspect.
     pub tenant: String,
     /// The client's `client_id`.
     pub id: String,
@@ -129,7 +129,8 @@ impl Admin {
         self.remove_oauth_client_with_streams(client, deadline).await.map(drop)
     }
 
-    /// Removes a client if its version is unchanged, and returns the streams that it owned.
+    /// Removes an OAuth client, and returns the Shared Signals streams that it owned. The stored
+    /// version must still equal [`OauthClient::version`].
     ///
     /// # Errors
     /// [`Error::Failed`] with `ABORTED` if the client was changed meanwhile, and the [common

@@ -27,9 +27,9 @@ setters!(self: SettingsChange {
     /// Sets the default grace of families. Default 30 s, at most one hour.
     pub fn grace_default(grace: Duration) => self.0.grace_default_ms = Some(millis(grace).0);
 
-    /// Sets whether, by default, a spent token of a new family can be replayed until its successor
-    /// is first used, even after the grace period. Default off. Nodes before release 0.4.0 ignore
-    /// this setting, so check the returned settings.
+    /// Sets the default for new families: whether a spent token can be replayed even after the
+    /// grace period, as long as its successor is unused. Initially off. Nodes before release 0.4.0
+    /// ignore this setting, so check the returned settings.
     pub fn grace_until_used(until_used: bool) => self.0.grace_until_used = Some(until_used);
 
     /// Sets the maximum absolute lifetime of a family. The default and the upper limit are 400

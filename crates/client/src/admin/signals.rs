@@ -59,7 +59,8 @@ setters!(self: IssuerChange {
     /// Sets the public URL of the nodes' HTTP port. Defaults to `url`.
     pub fn endpoints(endpoints: &str) => self.0.endpoints = endpoints.to_owned();
 
-    /// Rotates the signing key. The new key is published for `ahead` before it starts signing.
+    /// Rotates the signing key. `ahead` is how long the new public key is published before the
+    /// issuer starts signing with the new key.
     pub fn new_key(ahead: Option<Duration>) => {
         self.0.new_key = true;
         self.0.publish_ahead_ms = ahead.map(|ahead| ahead.as_millis() as u64);
@@ -112,7 +113,7 @@ pub struct DeliveryProblem {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stream {
-    /// The tenant whose events it delivers.
+    /// The tenant whose events the stream delivers.
     pub tenant: String,
     /// The stream's name. For back-channel logouts, this is the id of the OAuth client.
     pub id: String,
@@ -131,15 +132,17 @@ pub struct Stream {
     pub description: String,
     /// The identity that may poll and change the stream. An empty string keeps the current owner.
     pub owner: String,
-    /// Whether the client uses pairwise subjects. If so, logouts identify only the session. `None`
-    /// keeps the current value.
+    /// Whether the stream's OAuth client knows users by pairwise subject identifiers (OpenID
+    /// Connect). If so, back-channel logouts name only the session, not the subject. `None` keeps
+    /// the current value.
     pub pairwise: Option<bool>,
     /// Whether events identify users and tokens only in the subject format `opaque`. Set this for
     /// receivers that don't support the format `iss_sub`. `None` keeps the current value.
     pub opaque_subjects: Option<bool>,
     /// The position up to which the receiver has acknowledged all events.
     pub heard: Position,
-    /// When the receiver acknowledged the position `heard`.
+    /// The time at which the receiver acknowledged the events up to the position in
+    /// [`Self::heard`].
     pub heard_at: UnixMs,
     /// The time of the oldest unacknowledged event.
     pub behind_since: Option<UnixMs>,
@@ -309,7 +312,8 @@ impl Admin {
         id: &str,
         deadline: impl Into<Deadline>,
     ) -> Result<Stream, Error> {
-        // Any update of a stream triggers the retry, even if it changes no field.
+        // Send an update that changes no field. Any update of a stream makes the cluster resend the
+        // events that the receiver has refused.
         let tenant = tenant.to_owned();
         let id = id.to_owned();
         let stream = Some(pb::Stream { tenant, id, ..pb::Stream::default() });

@@ -30,8 +30,8 @@ pub struct ClusterStatus {
     pub position: Position,
     /// All members, including the node.
     pub members: Vec<Member>,
-    /// Digests of the node's whole state at recent positions, newest last. At equal positions, all
-    /// nodes must have equal digests.
+    /// Hashes of the node's whole state at recent positions, newest last. Two nodes must have the
+    /// same hash for the same position.
     pub digests: Vec<(Position, String)>,
     /// The number of fsyncs of the node's log since it started.
     pub log_syncs: u64,
@@ -45,7 +45,8 @@ pub struct ClusterStatus {
     pub base_index: Option<u64>,
     /// The node's lifecycle state.
     pub state: NodeState,
-    /// The peer addresses that don't respond while the node is waiting for its cluster.
+    /// If the node is still waiting for its cluster, the peer addresses of the expected members
+    /// that don't respond.
     pub missing_members: Vec<String>,
     /// The reason why the node is not ready, or `None` if it is ready.
     pub not_ready: Option<String>,
@@ -56,7 +57,8 @@ pub struct ClusterStatus {
     pub version: String,
     /// When the node started.
     pub started_at: UnixMs,
-    /// The state machine's clock on the node.
+    /// The cluster's time according to this node's copy of the replicated state, in Unix
+    /// milliseconds.
     pub clock: UnixMs,
     /// The cluster's current feature level. It rises automatically once all members run a release
     /// that supports a higher level, and never falls.
@@ -68,10 +70,11 @@ pub struct ClusterStatus {
     /// there was no such jump in the last ten minutes.
     /// [`Admin::set_clock_back`](super::Admin::set_clock_back) reverts the jump.
     pub clock_jump: DurationMs,
-    /// Warnings about missing protection. Each describes something that anyone with network access
-    /// to the node can do or read.
+    /// Warnings about the node's insecure configuration. Each describes something that anyone with
+    /// network access to the node can do or read.
     pub unprotected: Vec<String>,
-    /// The record kinds that local checks cover, or `None` if local checks are off.
+    /// The record kinds that a node may check without contacting the leader, or `None` if such
+    /// local checks are off.
     pub local_checks: Option<Vec<String>>,
 }
 
@@ -130,7 +133,8 @@ pub struct Member {
     pub version: Option<String>,
     /// The member's self-reported status. Unset fields are unknown.
     pub report: MemberReport,
-    /// The member's self-reported state of local checks.
+    /// The member's own report on local checks, with which it checks tokens and sessions without
+    /// contacting the leader.
     pub checks: MemberChecks,
     /// The member's setting `leader_priority`, if it is known.
     pub leader_priority: Option<u32>,
@@ -152,7 +156,7 @@ pub struct Problem {
     pub what: String,
     /// The recommended action for the operator.
     pub advice: String,
-    /// The id of the member concerned, if it isn't the responding node.
+    /// The id of the member that has the problem, if that member isn't the responding node.
     pub node_id: Option<u64>,
 }
 

@@ -42,8 +42,8 @@ impl SubjectPage {
 pub struct Erased {
     /// The number of rows that were removed, or from which the subject's name was removed.
     pub rows: u64,
-    /// The time at which the cluster also removes the subject's revocation, which the erasure
-    /// itself leaves in place.
+    /// An erasure leaves one revocation that names the subject. This is the time at which the
+    /// cluster removes that revocation, too.
     pub gone_at: UnixMs,
     /// Whether the subject remains suspended. If so, the cluster stores the subject's name until
     /// the suspension is lifted.
@@ -93,7 +93,7 @@ impl Admin {
             let tenant = tenant.to_owned();
             let subject = subject.to_owned();
             let request = v1::EraseSubjectRequest { tenant, subject, page_token };
-            // Each step is idempotent.
+            // Each request erases one page of the subject's rows, and is safe to retry.
             let step = self.call(RetryPolicy::Idempotent, deadline, request).await?;
 
             rows += step.erased;

@@ -39,11 +39,11 @@ impl Admin {
     }
 
     /// Creates and returns a tenant, even if a deleted tenant had the same name. The new tenant is
-    /// empty, and denies the deleted tenant's tokens and requests.
+    /// empty, and rejects tokens and requests that date from the deleted tenant.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `ALREADY_EXISTS`, and the [common errors](Error#common-errors). Also
-    /// fails with [`Error::InvalidArgument`] until the deletion has finished.
+    /// [`Error::Failed`] with `ALREADY_EXISTS`, [`Error::InvalidArgument`] while the old tenant is
+    /// still being deleted, and the [common errors](Error#common-errors).
     pub async fn create_tenant_reusing_name(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -185,8 +185,9 @@ impl Admin {
             .map_err(|_| Error::protocol(format!("the key number {} is above 65535", response.kid)))
     }
 
-    /// Marks one of the tenant's token keys as compromised. From then on, reuse of a token with
-    /// this key no longer revokes its family, because the token could be forged.
+    /// Marks one of the keys that authenticate the tenant's native tokens as compromised. An
+    /// attacker could use that key to forge spent tokens. So from then on, reuse of a token that
+    /// was issued with the key no longer revokes the token's family.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
@@ -281,8 +282,8 @@ impl Admin {
         kinds.map_err(Error::protocol)
     }
 
-    /// Sends a mutation that has a request id. Before each attempt, sets the field that `age_ms`
-    /// selects to the time since the first attempt.
+    /// Sends a write that has a request id, and so is safe to retry. `age_ms` returns the request's
+    /// age field, which each attempt sets to the time since the first attempt.
     fn call_idempotent<M: UnaryRequest + Clone + 'static>(
         &self,
         deadline: impl Into<Deadline>,

@@ -14,18 +14,18 @@ use crate::transport::retry::RetryPolicy;
 
 /// The part of an attempt's timeout that is reserved for the response to arrive.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(250);
-/// No further request is sent if less than this time remains until the deadline.
+/// `wait_for_all` sends another request only if at least this much time remains until its deadline.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
-/// The maximum time that one request waits on the server.
+/// The longest time for which one request has the node wait for the other members, in milliseconds.
 const WAIT_MAX_MS: u64 = 60_000;
 
 /// Members that did not confirm in time that they have applied a position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
-    /// The members' ids and client addresses.
+    /// The node id and client address of each member that has not confirmed the position.
     pub nodes: Vec<(u64, String)>,
-    /// The time, counted from the response, during which these members may still serve
-    /// bounded-staleness reads that don't reflect the awaited position.
+    /// How long after this response the lagging members may still serve stale data. Until then, a
+    /// read with bounded staleness at such a member may miss the write at the awaited position.
     pub bounded_reads_safe_after: Duration,
 }
 
@@ -43,8 +43,8 @@ impl Admin {
     ) -> Result<Option<Pending>, Error> {
         let deadline = deadline.into();
         loop {
-            // The node must stop waiting before the attempt times out, so that its response, which
-            // lists the pending members, still arrives.
+            // Have the node wait for less than the attempt's timeout. Otherwise the attempt would
+            // time out before the response with the list of lagging members arrives.
             let build_request = |timing: AttemptTiming| {
                 let wait = timing
                     .remaining

@@ -1,5 +1,5 @@
-//! The deadline of a lease and the time of its next renewal. `lease.rs` explains why the
-//! holder's deadline always comes before the cluster's.
+//! Tracks when a lease must be renewed, and the deadline at which its holder must stop relying on
+//! it. `lease.rs` explains why that deadline always passes before the lease expires in the cluster.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::tenant::Tenant;
 
 /// The maximum assumed drift of a monotonic clock, in percent.
 const CLOCK_DRIFT_PERCENT: u32 = 2;
-/// A lease's TTL is divided by this number to get its renewal interval.
+/// A lease is renewed at intervals of `ttl / RENEWAL_INTERVAL_DIVISOR`.
 const RENEWAL_INTERVAL_DIVISOR: u32 = 3;
 
 /// The state of a lease, shared with the [`Renewer`](crate::client::renewer::Renewer).
@@ -39,9 +39,9 @@ impl LeaseState {
         }
     }
 
-    /// Sets the deadline and the next renewal time after a renewal request that was sent at
-    /// `sent_at`. Unlike [`Self::record_renewal`], this also revives a lease whose local deadline
-    /// has passed.
+    /// Restarts the lease's TTL and renewal interval from `sent_at`, the time at which a successful
+    /// renewal request was sent. Unlike [`Self::record_renewal`], this works even if the lease's
+    /// local deadline has already passed.
     pub(crate) fn restart(&self, sent_at: Instant) {
         self.deadline.send_replace(local_deadline(sent_at, self.ttl));
         self.set_renew_at(sent_at + self.ttl / RENEWAL_INTERVAL_DIVISOR);
@@ -77,8 +77,8 @@ impl LeaseState {
         self.set_renew_at(sent_at + self.ttl / RENEWAL_INTERVAL_DIVISOR);
     }
 
-    /// Marks the lease as lost by moving its deadline to the current time, which wakes its
-    /// watchers.
+    /// Marks the lease as lost by moving its deadline to the current time. This wakes the tasks
+    /// that wait for the loss of the lease.
     pub(crate) fn mark_lost(&self) {
         let now = Instant::now();
         self.deadline.send_if_modified(|deadline| {
@@ -91,7 +91,8 @@ impl LeaseState {
     }
 }
 
-/// Returns the holder's deadline for a request sent at `sent_at`, with a margin for clock drift.
+/// Returns the time until which the holder may rely on a lease that it requested or renewed at
+/// `sent_at`. That is `ttl` later, minus a margin for clock drift.
 fn local_deadline(sent_at: Instant, ttl: Duration) -> Instant {
     // The holder's clock may run slow while the leader's runs fast, so allow for the drift twice.
     sent_at + ttl * (100 - 2 * CLOCK_DRIFT_PERCENT) / 100

@@ -22,12 +22,13 @@ use crate::client::tenant::{Tenant, decode_response, into_value};
 use crate::error::Error;
 use crate::transport::retry::RetryPolicy;
 
-/// A lease is renewed early, to share a batch with other leases, if its renewal is due within its
-/// TTL divided by this number.
+/// A batch of renewals also includes the leases that would be due within `ttl /
+/// BATCH_WINDOW_DIVISOR`. Renewing them early saves requests.
 const BATCH_WINDOW_DIVISOR: u32 = 6;
-/// The shortest TTL in a batch is divided by this number to get the timeout of a renewal attempt.
+/// An attempt to renew a batch of leases times out after `ttl / ATTEMPT_TIMEOUT_DIVISOR`, where
+/// `ttl` is the shortest TTL in the batch.
 const ATTEMPT_TIMEOUT_DIVISOR: u32 = 6;
-/// A lease's TTL is divided by this number to get the delay before a failed renewal is retried.
+/// A failed renewal of a lease is retried after `ttl / RETRY_DELAY_DIVISOR`.
 const RETRY_DELAY_DIVISOR: u32 = 30;
 
 #[derive(Default)]
@@ -92,7 +93,8 @@ impl Renewer {
             .into_iter()
             .filter(|lease| lease.renew_at() <= now + lease.ttl / BATCH_WINDOW_DIVISOR)
         {
-            // Don't renew the lease again until this renewal completes or the lease expires.
+            // Postpone the lease's next renewal to its deadline, so that no second renewal starts
+            // while this one is in progress.
             lease.set_renew_at(lease.deadline());
             due.entry(lease.tenant.id().clone()).or_default().push(lease);
         }
@@ -108,7 +110,8 @@ impl Renewer {
             }
         }
 
-        // The renewal times have changed, so have the caller check them again at once.
+        // Starting these renewals has changed when the leases are next due. Return `now`, so that
+        // the renewal task recomputes its wake-up time at once.
         Some(now)
     }
 }
@@ -143,8 +146,8 @@ async fn renew(batch: &[Arc<LeaseState>]) {
 }
 
 impl Tenant {
-    /// Renews leases, and tries another node after `attempt_timeout`. Returns the indexes of lost
-    /// leases.
+    /// Renews `leases`, and retries on another node if no response arrives within
+    /// `attempt_timeout`. Returns the indexes in `leases` of the leases that were already lost.
     pub(crate) async fn renew_with_timeout(
         &self,
         leases: &[LeaseName],

@@ -11,10 +11,12 @@ use zeroize::Zeroizing;
 use super::tenant::Tenant;
 use crate::error::Error;
 
-/// The random values that all attempts at one write share.
+/// The request id and other random values of one write. They are generated once, so that every
+/// retry sends an identical request.
 pub(crate) struct RepeatableWrite {
     request: RequestId,
-    /// If the write creates a family, the secret of its first token, followed by the family's id.
+    /// Random bytes that are used if the write creates a family: the secret of the family's first
+    /// token, followed by the family's id.
     pub(crate) family_secret_and_id: Zeroizing<[u8; SECRET_BYTES + 16]>,
     started_at: Instant,
 }
@@ -27,11 +29,11 @@ impl Tenant {
     /// only once. A repeated creation of a family returns the same id and the same first token.
     ///
     /// A different write on this handle fails with `NAME_REUSED`. After 10 minutes, every write on
-    /// it fails with `STALE_REQUEST`. Transactions, locks and `collect_expired` ignore the handle's
-    /// request id.
+    /// the handle fails with `STALE_REQUEST`. Transactions, locks and `collect_expired` ignore the
+    /// handle's request id.
     ///
-    /// Repeat a refresh only within the family's grace. Each call reports the request's age from
-    /// its own start, so the cluster can't tell when the first call was made.
+    /// Repeat a refresh only within the family's grace. A repeated call doesn't report how long ago
+    /// the first call was made, so the cluster can't allow for that delay.
     ///
     /// # Errors
     /// [`Error::Entropy`] if the system provides no randomness.
@@ -43,7 +45,8 @@ impl Tenant {
         Ok(Self { repeatable_write: Some(Arc::new(write)), ..self.strict() })
     }
 
-    /// Returns the `explicit` request id if there is one, or else the id of a repeatable handle.
+    /// Returns the request id that a write must use: `explicit` if it is set, or else the id that
+    /// [`Tenant::repeatable`] generated for this handle. Returns `None` if neither exists.
     pub(crate) fn preset_request_id(
         &self,
         explicit: Option<RequestId>,

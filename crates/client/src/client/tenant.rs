@@ -22,7 +22,8 @@ use crate::transport::node::Node;
 use crate::transport::retry::RetryPolicy;
 use crate::transport::router::Target;
 
-/// Decodes the response `$variant`. Any other response is a protocol error.
+/// Decodes `$response` with `$decode` if it is of the expected `$variant`. Any other variant is a
+/// protocol error.
 macro_rules! decoded {
     ($response:expr, $variant:ident, $decode:path) => {
         crate::client::tenant::response_or_error(match $response {
@@ -35,7 +36,8 @@ macro_rules! decoded {
 }
 pub(crate) use decoded;
 
-/// Sends a read whose request is built from these arguments, and decodes its response.
+/// Performs a read operation: encodes the arguments with `$module`, sends them as the request
+/// `$variant`, and decodes the response.
 macro_rules! read {
     ($tenant:ident, $variant:ident by $module:ident($($argument:expr),*), $deadline:ident) => {{
         let build_request = || {
@@ -50,7 +52,8 @@ macro_rules! read {
 }
 pub(crate) use read;
 
-/// Returns the decoded response, or a protocol error.
+/// Unwraps a decoded response. Returns a protocol error if decoding failed, or if `response` is
+/// `None` because the node responded to a different type of operation.
 pub(crate) fn response_or_error<T>(response: Option<Result<T, Violation>>) -> Result<T, Error> {
     match response {
         Some(response) => response.map_err(Error::protocol),
@@ -88,20 +91,20 @@ impl Tenant {
         &self.tenant
     }
 
-    /// Returns a strict handle to the tenant, which new programs should use.
+    /// Returns a strict handle to the tenant. New programs should use such a handle.
     ///
     /// The refusals `TenantUnknown`, `NameReused` and `StaleRequest` indicate a fault in your
     /// server, and should not end a user's login. A strict tenant returns them as
     /// [`Error::Failed`], with the reasons `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`. It
-    /// also rejects a single flight whose secret is too short. A non-strict tenant only logs a
-    /// warning.
+    /// also rejects a call of [`Tenant::single_flight`] whose secret is too short. In all these
+    /// cases, a non-strict tenant only logs a warning.
     #[must_use]
     pub fn strict(&self) -> Self {
         Self { is_strict: true, ..self.clone() }
     }
 
-    /// Fails with `error` if the tenant is strict. Otherwise succeeds, and logs the error as a
-    /// warning unless `warn_once` has already been used.
+    /// Fails with `error` if the tenant is strict. Otherwise logs the error as a warning, and
+    /// succeeds. `warn_once` ensures that the warning is logged only the first time.
     pub(crate) fn fail_if_strict(&self, error: Error, warn_once: &Once) -> Result<(), Error> {
         if self.is_strict {
             return Err(error);
@@ -114,8 +117,8 @@ impl Tenant {
         Ok(())
     }
 
-    /// Sends an operation through the pipeline, and retries it as `policy` allows. `build_request`
-    /// must return the same request for each attempt.
+    /// Sends an operation over the client's shared gRPC stream, and retries it as `policy` allows.
+    /// `build_request` must return the same request for each attempt.
     pub(crate) fn call<'a>(
         &'a self,
         policy: RetryPolicy,
@@ -130,8 +133,8 @@ impl Tenant {
         )
     }
 
-    /// Sends an operation through the pipeline, with `attempt_timeout` as the timeout of its first
-    /// attempt. All pipelined operations use this function.
+    /// Sends an operation over the client's shared gRPC stream, with `attempt_timeout` as the
+    /// timeout of the first attempt. Every operation on that stream passes through this function.
     pub(crate) fn call_with_timeout<'a>(
         &'a self,
         policy: RetryPolicy,
@@ -151,7 +154,8 @@ impl Tenant {
                 .await?;
             self.client.router.start_discovery();
 
-            // These refusals are the calling server's fault, so a strict tenant fails the call.
+            // These three refusals indicate a mistake in the program that uses this client, not a
+            // problem with the user's login. A strict tenant turns them into errors.
             if let Some((_, Some(refusal))) = operation::outcome(&response)
                 && let Code::TenantUnknown | Code::NameReused | Code::StaleRequest = refusal.code()
             {
@@ -183,13 +187,14 @@ impl Tenant {
         Ok(Header::new(&self.tenant, self.request_name(self.preset_request_id(request_id)?)?))
     }
 
-    /// Builds a header with a new request id, for calls that send several mutations.
+    /// Builds a request header with a newly generated request id. Use this in calls that send
+    /// several writes, each of which needs its own id.
     pub(crate) fn new_header(&self) -> Result<Header<'_>, Error> {
         Ok(Header::new(&self.tenant, self.request_name(None)?))
     }
 
-    /// Returns a mutation's request id and age. Generates the id if none is given. The age is zero
-    /// here, because the transport sets it for each attempt.
+    /// Pairs a write's request id with its age, the time since the first attempt. Generates the id
+    /// if none is given. The age starts at zero, and the transport updates it for each attempt.
     pub(crate) fn request_name(&self, request_id: Option<RequestId>) -> Result<RequestName, Error> {
         let id = request_id.map_or_else(|| self.client.new_request_id(), Ok)?;
         Ok(RequestName { id, age: DurationMs(0) })

@@ -134,7 +134,8 @@ impl Tenant {
     /// [`Error::Refused`] with `TenantUnknown`, [`Error::InvalidArgument`], and the [common
     /// errors](Error#common-errors).
     pub async fn position(&self, deadline: impl Into<Deadline>) -> Result<Position, Error> {
-        // Any linearizable read returns the current position, so check an empty set of claims.
+        // Every linearizable read reports the cluster's current position. So run an access check
+        // without any claims, and keep only its position.
         let empty_claims = [Claims::default()];
         Ok(self.check_access(&empty_claims, Consistency::Linearizable, deadline).await?.position)
     }

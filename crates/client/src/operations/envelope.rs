@@ -31,7 +31,8 @@ const VERSION: u8 = 1;
 const INFO: &[u8] = b"jeton/record/1";
 /// The size of one encrypted copy of the data key, in bytes.
 const WRAP_BYTES: usize = NONCE_BYTES + KEY_BYTES + TAG_BYTES;
-/// The maximum number of keys that can open a value: the record's key and its index keys.
+/// The maximum number of secrets that can each decrypt one sealed value: one for the record's
+/// look-up key, and one for each of its up to eight index keys.
 const OPENERS_MAX: usize = 9;
 
 /// A secret that opens a sealed value. It can't be printed, and is erased from memory when dropped.
@@ -48,8 +49,8 @@ impl RecordSecret {
     /// Derives a secret from a pepper and a guessable key, such as a device's `user_code`.
     #[must_use]
     pub fn peppered(pepper: &Pepper, key: impl AsRef<[u8]>) -> Self {
-        // The prefix makes this MAC differ from the key's digest. The cluster stores that digest,
-        // which would otherwise reveal half of the secret.
+        // Without the prefix `open:`, the first half of this MAC would equal the key's peppered
+        // digest. The cluster stores that digest, and so would know half of the secret.
         let mac = pepper.mac(&[b"open:", key.as_ref()].concat());
         Self(Zeroizing::new(mac.to_vec()))
     }
@@ -74,7 +75,8 @@ pub enum RecordSealError {
         /// The value's version.
         version: u8,
     },
-    /// The value was altered, or was sealed for other keys or another record.
+    /// Decryption failed: the value was altered, the secret is not one of those that it was sealed
+    /// with, or the value belongs to another record.
     #[error("the value can't be opened with this key: it was altered, or sealed with another key")]
     Authentication,
 }
@@ -89,8 +91,9 @@ fn key_wrapper(secret: &RecordSecret, context: &[u8]) -> Sealer {
     Sealer::new(&secret.0, INFO, context.to_vec(), &[])
 }
 
-/// Encrypts `value` so that any one secret in `openers` can decrypt it. `random` supplies the data
-/// key, one nonce for each opener, and one nonce for the value.
+/// Encrypts `value` with a random data key, and adds one encrypted copy of that key for each secret
+/// in `openers`. Any one of those secrets can then decrypt the value. `random` supplies the data
+/// key, one nonce for each secret, and one nonce for the value.
 fn seal(context: &[u8], value: &[u8], openers: &[RecordSecret], random: &[u8]) -> Bytes {
     let (data_key, random) = random.split_first_chunk().expect("enough randomness was drawn");
     let (mut nonces, _) = random.as_chunks();
@@ -105,7 +108,7 @@ fn seal(context: &[u8], value: &[u8], openers: &[RecordSecret], random: &[u8]) -
     sealed.into()
 }
 
-/// Opens a value that [`seal`] made.
+/// Uses `secret` to decrypt a value that [`seal`] has encrypted.
 fn open(
     context: &[u8],
     sealed: &[u8],
@@ -123,7 +126,8 @@ fn open(
         return Err(length_error);
     }
 
-    // The wrapped keys are not labelled, so try the secret on each of them.
+    // The sealed value doesn't record which encrypted copy of the data key belongs to which secret,
+    // so try this secret on every copy.
     let wrapper = key_wrapper(secret, context);
     let data_key = wrapped_keys.chunks_exact(WRAP_BYTES).find_map(|wrap| wrapper.open(wrap));
     let data_key = data_key.and_then(|key| Some(Zeroizing::new(*key.first_chunk()?)));
@@ -238,7 +242,8 @@ mod tests {
         let [opener, _] = openers();
         let sealed = sealed_sample();
 
-        // Skip the second opener's wrapped key, because the first opener doesn't authenticate it.
+        // Don't flip bits in the second secret's copy of the data key. Decrypting with the first
+        // secret doesn't use that copy, and so can't detect changes to it.
         let second_key_bits = (2 + WRAP_BYTES) * 8..(2 + 2 * WRAP_BYTES) * 8;
         for bit in (0..sealed.len() * 8).filter(|bit| !second_key_bits.contains(bit)) {
             let mut bytes = sealed.to_vec();

@@ -192,8 +192,8 @@ impl Tenant {
     }
 
     /// Confirms that the OAuth client has received `token`, which must be its family's newest
-    /// token. After a settling time of 5 s, the token's predecessor can no longer be replayed.
-    /// Returns the write's position.
+    /// token. From 5 s after this call, the token's predecessor can no longer be replayed. Returns
+    /// the write's position.
     ///
     /// # Errors
     /// [`Error::Refused`] if the token isn't the newest token of an active family, and the [common

@@ -81,7 +81,8 @@ impl Lease {
             return Ok(false);
         }
 
-        // A renewal resets the deadline, regardless of how much time was left.
+        // The cluster has renewed the lease, so restart its TTL locally, even if the previous local
+        // deadline has passed.
         state.restart(sent_at);
         Ok(self.is_held())
     }
@@ -148,12 +149,13 @@ impl Lease {
     /// Fails with the [common errors](Error#common-errors). The lock is then freed when the lease
     /// expires.
     pub async fn release(self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
-        // Mark the lease as lost first, because another caller may acquire the lock before the
-        // response arrives.
+        // Mark the lease as lost before sending the release, because another caller may acquire the
+        // lock before the response to the release arrives.
         self.state.mark_lost();
         let released = self.state.tenant.release_lease(self.state.name.clone(), deadline).await;
 
-        // Clear the flag last, so that `Drop` still releases the lock if this future is cancelled.
+        // Clear `release_on_drop` only after the call above has finished. If this future is
+        // cancelled earlier, `Drop` still releases the lock.
         self.release_on_drop.store(false, Ordering::Release);
         released
     }
@@ -210,7 +212,8 @@ impl LeaseWatch {
                 biased;
                 changed = self.deadline.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep_until(deadline) => {
-                    // A renewal may have arrived at the same moment.
+                    // Check again, because a renewal may have extended the deadline just as the
+                    // timer fired.
                     if !self.is_held() {
                         return;
                     }

@@ -28,10 +28,10 @@ use crate::transport::retry::RetryPolicy;
 
 /// Default duration of a lease.
 const LEASE_TTL_DEFAULT: Duration = Duration::from_secs(15);
-/// The timeout for withdrawing a cancelled acquisition.
+/// The timeout for withdrawing a lock request whose `acquire` call was cancelled.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
-/// If acquiring a lock took longer than the lease's TTL divided by this number, the client renews
-/// the lease before returning it.
+/// If acquiring a lock took longer than `ttl / SLOW_ACQUISITION_DIVISOR`, the client renews the
+/// lease before returning it, because part of the TTL is already used up.
 const SLOW_ACQUISITION_DIVISOR: u32 = 10;
 
 /// A request for a lock.
@@ -86,16 +86,16 @@ pub enum Acquisition {
 /// The result of [`Tenant::await_result`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Awaited {
-    /// The result was published.
+    /// A holder of the lock has published the awaited result.
     Landed {
         /// The fence of the lease under which the result was published.
         fence: Fence,
-        /// The result, as its publisher sealed it.
+        /// The result, still encrypted by the caller that published it.
         sealed: Bytes,
     },
     /// The wait timed out while the lock's holder was still computing the result.
     Flying {
-        /// The holder that does the work.
+        /// The lock's current holder, which is computing the result.
         holder: HolderId,
     },
     /// There is no result, and no caller holds the lock. Acquire the lock to compute the result
@@ -103,15 +103,17 @@ pub enum Awaited {
     Grounded,
 }
 
-/// A drop guard that withdraws an acquisition if its call is cancelled.
+/// Withdraws a request for a lock when dropped, so that a cancelled `acquire` call neither stays in
+/// the lock's queue nor holds the lock.
 struct WithdrawGuard {
-    /// The acquisition to withdraw. `None` once its outcome is known.
+    /// The lock request to withdraw on drop. `None` once the request's outcome is known, so that
+    /// nothing needs withdrawing.
     pending_acquisition: Option<(Tenant, LockName, RequestId)>,
 }
 
 impl Drop for WithdrawGuard {
-    /// Withdraws the acquisition in the background. If that fails, the queued request eventually
-    /// times out, or its lease expires.
+    /// Withdraws the lock request in a background task. If the withdrawal fails, a request that is
+    /// still queued eventually times out, and a lease that was already granted expires.
     fn drop(&mut self) {
         let Some((tenant, lock, acquire)) = self.pending_acquisition.take() else { return };
         let Ok(runtime) = Handle::try_current() else { return };
@@ -165,7 +167,8 @@ impl Tenant {
                     let remaining = Duration::from_millis(remaining.0);
                     return Ok(Acquisition::Held { holder, remaining });
                 }
-                // The lease expired before its response arrived, so request the lock again.
+                // The lock was granted, but the lease expired before this client learned of it.
+                // Request the lock again.
                 Err(Refusal::Lost) if Instant::now() < wait_deadline => continue,
                 Err(refusal) => return Err(Error::Refused(refusal)),
             };
@@ -175,8 +178,9 @@ impl Tenant {
             let ttl = Duration::from_millis(granted.ttl.0);
             let lease = Lease::new(self.clone(), name, ttl, sent_at);
 
-            // The local deadline counts from `sent_at`. After a wait or a slow response, much of
-            // that time may be used up, so renew the lease before returning it.
+            // The client counts the lease's TTL from the time at which it sent the request. Waiting
+            // for the lock or a slow response may have used up much of the TTL, so in those cases
+            // renew the lease before returning it.
             let needs_renewal =
                 granted.waited || sent_at.elapsed() > ttl / SLOW_ACQUISITION_DIVISOR;
             if !needs_renewal || lease.renew(deadline).await? {
@@ -200,15 +204,17 @@ impl Tenant {
         let mut withdrawal = WithdrawGuard { pending_acquisition };
 
         let build_request = Box::new(|| acquire.encode_request(Header::new(self.id(), name)));
-        // One attempt covers the whole wait, because a retry would only rejoin the same queue
-        // entry.
+        // Extend the attempt's timeout by the whole time that the caller may wait for the lock.
+        // Retrying sooner would gain nothing, because a retry keeps the same place in the lock's
+        // queue.
         let attempt_timeout = wait + self.client.config().attempt_timeout;
         let response = self
             .call_with_timeout(RetryPolicy::Idempotent, attempt_timeout, deadline, build_request)
             .await;
 
-        // If the outcome is unknown, the request may still be queued or granted. Leave the guard
-        // active in that case, so that it withdraws the request.
+        // If the outcome is unknown, the request may be in the lock's queue, or may have been
+        // granted. Only in that case must `withdrawal` still withdraw the request when it is
+        // dropped.
         if !response.as_ref().is_err_and(Error::outcome_unknown) {
             withdrawal.pending_acquisition = None;
         }
@@ -241,7 +247,7 @@ impl Tenant {
         was_still_held(self.mutate(self.new_header()?, &Release { lease }, deadline).await?)
     }
 
-    /// Withdraws an acquisition by its request id.
+    /// Cancels the earlier request for `lock` that has the request id `acquire`.
     async fn withdraw(&self, lock: LockName, acquire: RequestId) -> Result<(), Error> {
         let withdraw = Withdraw { lock, acquire, asked: None };
         into_value(self.mutate(self.new_header()?, &withdraw, WITHDRAW_TIMEOUT).await?)
@@ -321,8 +327,8 @@ impl Tenant {
     }
 }
 
-/// Returns `true` if a write under a lease succeeded, and `false` if the lease was lost. Any other
-/// refusal is an error.
+/// Interprets the response to a write that requires a lease. Returns `true` if the write succeeded,
+/// and `false` if the lease was lost. Any other refusal is an error.
 fn was_still_held(response: WriteOutcome<()>) -> Result<bool, Error> {
     match response.outcome {
         Ok(()) => Ok(true),

@@ -196,14 +196,14 @@ pub enum OpaqueRotation {
     /// Another call has already rotated the token. Contains that call's successor. The successor
     /// that this call sent is not valid.
     Replayed(Issued<OpaqueToken>),
-    /// Another call rotated first, and the successor that this call sent is valid as well. Only
-    /// with [`RotateContext::adopt`].
+    /// Another call rotated the token first, but the successor that this call sent is valid as
+    /// well. This outcome occurs only if [`RotateContext::adopt`] was set.
     Adopted(Issued<OpaqueToken>),
     /// The token's successor has already been rotated, too, so no token is returned. Use the newer
     /// token that the concurrent caller received. The family stays active, and this doesn't count
     /// as reuse.
     Superseded {
-        /// Generation of the newest token.
+        /// The generation of the family's newest token.
         head: Generation,
         /// The position at which the cluster evaluated the request.
         position: Position,

@@ -262,8 +262,8 @@ impl Tenant {
         let mut count = 0;
         loop {
             let batch = match self.mutate(self.new_header()?, &collect, deadline).await {
-                // Earlier batches have succeeded, so report the partial progress instead of the
-                // error.
+                // Earlier batches have already deleted records, so return their count instead of
+                // the error, and report that more records may remain.
                 Err(_) if count > 0 => return Ok(Collected { count, more: true }),
                 response => into_value(response?)?,
             };
@@ -316,9 +316,12 @@ impl Tenant {
     }
 
     /// Detects replays of a client assertion or a DPoP proof, like [`Self::seen_once`]. `issued_at`
-    /// is the JWT's `iat` claim. A cluster that was restored from a backup has forgotten recent
-    /// JWTs, and uses `iat` to recognise those that were issued after the restore. The caller must
-    /// refuse an `iat` that is more than a minute in the future.
+    /// is the JWT's `iat` claim. The caller must refuse an `iat` that is more than a minute in the
+    /// future.
+    ///
+    /// `iat` matters after a restore from a backup, when the cluster has forgotten the JWTs that it
+    /// saw most recently. The cluster can still accept a JWT whose `iat` shows that it was issued
+    /// after the restore.
     ///
     /// # Errors
     /// [`Error::Refused`] for any refusal other than a replay or expiry, and the [common

@@ -24,11 +24,12 @@ use crate::error::Error;
 use crate::id::IntoId;
 use crate::transport::retry::RetryPolicy;
 
-/// The start of 2001 in Unix milliseconds. A smaller timestamp was probably given in seconds.
+/// The start of the year 2001 in Unix milliseconds. If a caller passes a smaller timestamp, it has
+/// probably used seconds by mistake.
 pub(crate) const TIMESTAMP_MIN: UnixMs = UnixMs(978_307_200_000);
 
-/// Records whether a criterion was set twice with different values. Only the last value is used,
-/// although the caller probably meant to revoke both.
+/// Records whether the caller has set a revocation criterion twice, for example two different
+/// subjects. That is probably a mistake, because only the last value is revoked.
 #[derive(Debug, Clone)]
 struct OverwriteFlag(bool);
 
@@ -102,7 +103,8 @@ impl Cut {
         Self::new()
     }
 
-    /// Validates the criteria. Likely mistakes are errors only if `tenant` is strict.
+    /// Validates the revocation's criteria. Criteria that are valid but probably a mistake cause an
+    /// error only if `tenant` is strict.
     fn check(&self, tenant: &Tenant) -> Result<(), Error> {
         static WARN_ONCE: Once = Once::new();
         self.validator.finish()?;
@@ -119,9 +121,9 @@ impl Cut {
         tenant.fail_if_strict(Error::violation("cut", problem.to_owned()), &WARN_ONCE)
     }
 
-    /// Replaces the error that an old node returns because it doesn't support `all_users`. That
-    /// error suggests `whole_tenant`, which would also revoke the records that the caller wants to
-    /// keep.
+    /// Replaces the error of a node that is too old to support `all_users` with advice to upgrade.
+    /// The node's own error suggests `whole_tenant`, which would also revoke the records that
+    /// aren't logins.
     fn map_old_node_error(&self, error: Error) -> Error {
         if self.revoke.all_users
             && let Error::InvalidArgument { violations } = &error
@@ -161,8 +163,8 @@ setters!(self: Cut {
     pub fn session(session: impl IntoId<SessionId>) =>
         self.replaced.set(&mut self.revoke.matching.session, self.validator.id("session", session));
 
-    /// Restricts the revocation to objects created before this time, which must not be in the
-    /// future.
+    /// Restricts the revocation to logins that were created before the given time. That time must
+    /// not be in the future.
     pub fn created_before(before: UnixMs) =>
         self.replaced.set(&mut self.revoke.matching.created_before, Some(before));
 
@@ -178,8 +180,8 @@ setters!(self: Cut {
     /// Sets the reason for the revocation, at most 256 bytes. It appears in events and refusals.
     pub fn reason(reason: &str) => self.revoke.reason = Some(reason.into());
 
-    /// Restricts the revocation to objects with this `region` attribute. The value must not be
-    /// empty, because an empty value would match every region.
+    /// Restricts the revocation to logins whose `region` attribute has this value. The value must
+    /// not be empty, because an empty value would match every region.
     pub fn region(region: &str) => {
         if region.is_empty() {
             self.validator.0.push(Violation::new("region", "is empty: name one, or leave it out"));
@@ -187,8 +189,8 @@ setters!(self: Cut {
         self.replaced.set(&mut self.revoke.matching.region, Some(region.into()));
     };
 
-    /// Restricts the revocation to objects last seen in this address range: `10.0.0.0/8`,
-    /// `2001:db8::/32`, or a single address.
+    /// Restricts the revocation to logins that were last used from this IP address range, such as
+    /// `10.0.0.0/8`, `2001:db8::/32`, or a single address.
     pub fn ip(range: &str) => {
         match range.parse::<IpRange>() {
             Ok(range) => self.replaced.set(&mut self.revoke.matching.ip, Some(range)),
@@ -196,7 +198,8 @@ setters!(self: Cut {
         }
     };
 
-    /// Restricts the revocation to objects with this attribute. Can be used up to 16 times.
+    /// Restricts the revocation to logins whose attribute `name` equals `value`. Can be used up to
+    /// 16 times.
     pub fn attribute(name: &str, value: &str) => {
         let attributes = &mut self.revoke.matching.attributes;
         match attributes.binary_search_by(|(known, _)| (**known).cmp(name)) {
@@ -240,7 +243,8 @@ pub struct RevokedMatching {
     pub predicate: bool,
     /// The exempted families and sessions that remain active.
     pub kept: Except,
-    /// The number of matches, or `None` if the count wasn't ready in time.
+    /// The number of families and sessions that the revocation matched, or `None` if the cluster
+    /// could not count them in time.
     pub matched: Option<MatchCount>,
 }
 

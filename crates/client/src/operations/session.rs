@@ -92,7 +92,8 @@ pub struct SessionChange {
 }
 
 impl SessionChange {
-    /// Creates an empty change, with which a touch only restarts the idle lifetime.
+    /// Creates a change that sets no field. With this change, [`Tenant::touch_session`] only
+    /// restarts the session's idle lifetime.
     #[must_use]
     pub fn none() -> Self {
         Self::default()
@@ -153,7 +154,7 @@ impl SessionEnded {
 /// The result of [`Tenant::create_session`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionMade {
-    /// Position of the creation.
+    /// The position of the write that created the session.
     pub position: Position,
     /// The session's absolute expiry time, in Unix milliseconds.
     pub expires_at: UnixMs,
@@ -164,7 +165,7 @@ pub struct SessionMade {
 /// The result of [`Tenant::touch_session`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionUsed {
-    /// Position of the touch.
+    /// The position of the write that restarted the session's idle lifetime.
     pub position: Position,
     /// The session's current version. Pass it to the next conditional change.
     pub version: u64,

@@ -31,7 +31,8 @@ use crate::operations::lock::{Acquisition, Awaited, NewLease};
 const VERSION: u8 = 1;
 /// The HKDF `info` parameter, which ties derived keys to this purpose and format version.
 const INFO: &[u8] = b"jeton/flight/1";
-/// The minimum length of the secret. The cluster could guess a shorter secret.
+/// The minimum length of the secret that encrypts a shared result. Anyone with the cluster's data
+/// could guess a shorter secret by brute force.
 const SECRET_BYTES_MIN: usize = 16;
 
 /// The settings of [`Tenant::single_flight`], which lets concurrent callers share the result of one
@@ -73,12 +74,14 @@ setters!(self: SingleFlight {
     /// Sets how long the result is cached for later callers, 1 ms to 1 h. Default 30 s.
     pub fn result_ttl(ttl: Duration) => self.result_ttl = ttl;
 
-    /// Accepts only results that are newer than the result with this [`Landed::fence`]. Use it when
-    /// that result has become stale. By default, any cached result is accepted.
+    /// Accepts only a result that is newer than the one whose [`Landed::fence`] you pass. Use this
+    /// option if a result that you received earlier has become stale. By default, any cached result
+    /// is accepted.
     pub fn after(fence: Fence) => self.after = fence;
 });
 
-/// The result of a single flight.
+/// The result that [`Tenant::single_flight`] returns, whether this caller or a concurrent caller
+/// computed it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Landed {
     /// The bytes that the work returned.
@@ -86,7 +89,7 @@ pub struct Landed {
     /// The fence of the lease under which the work ran. Pass it to [`SingleFlight::after`] when the
     /// result has become stale.
     pub fence: Fence,
-    /// Whether another caller did the work.
+    /// Whether another caller computed the result, so that this caller's `work` did not run.
     pub shared: bool,
 }
 
@@ -100,10 +103,11 @@ pub enum FlightError<E> {
     /// work.
     #[error("the work failed")]
     Work(#[source] E),
-    /// The lease was lost before the work was done: another caller may be working now.
+    /// This caller lost its lease on the lock before its work had finished. Another caller may now
+    /// be doing the same work.
     #[error("the lease was lost before the work was done")]
     Lost,
-    /// No caller finished by the deadline.
+    /// The deadline passed before this caller or any other had produced a result.
     #[error("no caller finished the work before the deadline")]
     DeadlineExceeded,
     /// A call to the cluster failed, or another caller's result could not be decrypted.
@@ -111,8 +115,8 @@ pub enum FlightError<E> {
     Call(#[from] Error),
 }
 
-/// The minimum time for which the caller that did the work waits for its result to be published,
-/// even if its deadline has passed.
+/// After computing a result, a caller waits for the cluster to store it for the other callers. The
+/// timeout of that wait is at least this long, even if the caller's deadline has passed.
 const PUBLISH_WAIT_MIN: Duration = Duration::from_secs(5);
 /// The timeout of the background task that publishes a result.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -145,7 +149,8 @@ impl Tenant {
                     // result. Check for that result before repeating the work.
                     let existing = self.await_result(lock, flight.after, Duration::ZERO, deadline);
                     if let Awaited::Landed { fence, sealed } = existing.await? {
-                        // Release the lock in the background, so that the result is not delayed.
+                        // Dropping the lease releases the lock in the background, so the caller
+                        // gets the result without waiting for the release.
                         drop(lease);
                         return Ok(self.open_result(flight, fence, &sealed)?);
                     }
@@ -153,14 +158,16 @@ impl Tenant {
                 }
                 Acquisition::Held { .. } => {
                     let remaining = deadline.at().saturating_duration_since(Instant::now());
-                    // Reserve a tenth of the remaining time for the round trip.
+                    // Wait for the other caller's result for nine tenths of the remaining time, and
+                    // leave one tenth for the network round trip.
                     let wait = remaining - remaining / 10;
                     let margin = Deadline::after(remaining - wait);
                     match self.await_result(lock, flight.after, wait, margin).await? {
                         Awaited::Landed { fence, sealed } => {
                             return Ok(self.open_result(flight, fence, &sealed)?);
                         }
-                        // The holder left without a result, so try to acquire the lock again.
+                        // The lock is free again, but its holder has published no result. Try again
+                        // to acquire the lock.
                         Awaited::Grounded if Instant::now() < deadline.at() => {}
                         Awaited::Grounded | Awaited::Flying { .. } => {
                             return Err(FlightError::DeadlineExceeded);
@@ -171,7 +178,8 @@ impl Tenant {
         }
     }
 
-    /// Does the work, and publishes its result.
+    /// Runs `work` while holding `lease`, and publishes the encrypted result to the callers that
+    /// wait for it.
     async fn run_and_publish<E>(
         &self,
         flight: &SingleFlight,
@@ -189,7 +197,8 @@ impl Tenant {
         let nonce = self.client.random()?;
         let sealed = flight.sealer(self.id(), fence).seal_versioned(VERSION, &nonce, &output);
 
-        // Publish in a separate task, which continues if this call stops waiting for it.
+        // Publish the result in a separate task, so that publishing continues even if this call
+        // times out or is cancelled.
         let publish_task = tokio::spawn(self.clone().publish(lease, sealed, flight.result_ttl));
         let publish_deadline = deadline.at().max(Instant::now() + PUBLISH_WAIT_MIN);
         if let Ok(Ok(Err(error))) = timeout_at(publish_deadline, publish_task).await {
@@ -199,17 +208,18 @@ impl Tenant {
         Ok(Landed { result: output, fence, shared: false })
     }
 
-    /// Publishes the result and releases the lock in one write. The lease is held until that write,
-    /// because other callers would otherwise repeat the work.
+    /// Publishes the result and releases the lock in one write. If the lock were released first,
+    /// another caller could acquire it, find no result, and repeat the work.
     async fn publish(self, lease: Lease, sealed: Bytes, ttl: Duration) -> Result<(), Error> {
         match self.publish_result(lease.name().clone(), sealed, ttl, true, PUBLISH_TIMEOUT).await {
-            // The write has released the lock, so discard the lease without another release.
+            // Publishing the result has also released the lock. `into_name` discards the lease
+            // without sending a second release.
             Ok(true) => drop(lease.into_name()),
-            // An invalid result, such as an oversized one, can never be shared, so report the
-            // error.
+            // The cluster has rejected the result itself, for example as too large. No retry could
+            // publish it, so return the error.
             Err(error @ Error::InvalidArgument { .. }) => return Err(error),
-            // The remaining failures affect only the other callers. This caller can still use its
-            // result.
+            // Only log other failures to publish. The waiting callers don't receive the result, but
+            // this caller can still use it.
             Ok(false) => tracing::debug!("the lease had ended before the result was published"),
             Err(error) => tracing::warn!(?error, "the result was not published"),
         }
@@ -277,6 +287,7 @@ mod tests {
         let result = Zeroizing::new(b"the result".to_vec());
         let landed = Landed { result, fence: Fence(7), shared: true };
         let printed = format!("{flight:?} {landed:?}");
+        // Check for the secret texts, which begin with "the", both as strings and as byte lists.
         // `116, 104` is how `Debug` would print the bytes of "th".
         assert!(!printed.contains("the") && !printed.contains("116, 104"), "{printed}");
     }

@@ -52,8 +52,9 @@ fn current_exe_command() -> Result<Command> {
     Ok(program)
 }
 
-/// Returns the time that a command gets to exit if its lease can't be renewed. The command must
-/// exit before the lease expires, and part of the TTL may already have passed.
+/// Returns how long the user's command may take to exit after SIGTERM if the lock's lease can't be
+/// renewed. The command must be gone before the lease expires, and by then part of the TTL may
+/// already have passed.
 pub fn shutdown_timeout(kill_after: Duration, ttl: Duration) -> Duration {
     kill_after.min(ttl / 3)
 }
@@ -72,7 +73,8 @@ impl GuardedCommand {
         format: Format,
     ) -> Result<Self> {
         set_subreaper();
-        // `run_guard` and `exec_command` parse these arguments by their index.
+        // The order of these arguments matters, because `run_guard` and `exec_command` read them by
+        // index in the child processes.
         let guard = current_exe_command()?
             .arg(GUARD_MARKER)
             .arg(std::process::id().to_string())
@@ -90,14 +92,16 @@ impl GuardedCommand {
     pub async fn wait(&mut self) -> Result<ExitStatus> {
         let status = self.0.wait().await?;
         if status.signal().is_some() {
-            // The guard itself was killed. The system has killed the command, and the processes
-            // that the command started are now children of this process.
+            // The guard process was killed, so the kernel has killed the user's command. Processes
+            // that the command started have become children of this process, which must now kill
+            // them.
             kill_descendants(std::process::id()).await;
         }
         Ok(status)
     }
 
-    /// Passes SIGTERM on to the command, which decides what to do.
+    /// Has the guard process send SIGTERM to the user's command. No SIGKILL follows, so the command
+    /// may keep running.
     pub fn terminate(&self) {
         self.signal(Signal::TERM);
     }
@@ -145,7 +149,9 @@ fn set_parent_death_signal(parent: i32, signal: Signal) -> bool {
     getppid().map(Pid::as_raw_nonzero).is_some_and(|pid| pid.get() == parent)
 }
 
-/// Runs the guard or execs the command, if the first argument is one of the internal markers.
+/// Runs this process as a helper of `jeton lock run` if its first argument is `GUARD_MARKER`
+/// (supervise the user's command) or `EXEC_MARKER` (exec that command). Returns `None` for an
+/// ordinary invocation of `jeton`.
 pub fn run_if_requested() -> Option<ExitCode> {
     let mut args = std::env::args_os().skip(1);
     let role = args.next()?;
@@ -188,8 +194,9 @@ fn run_guard(args: &[OsString]) -> ExitCode {
     let Some(holder) = parse_arg(args, 0) else { return Exit::Usage.into() };
     let Some(delays) = delays else { return Exit::Usage.into() };
 
-    // Use only the main thread, because the command would get its parent-death signal as soon as
-    // the thread that spawned it exits.
+    // Use a single-threaded runtime, so that the main thread spawns the user's command. The kernel
+    // sends the parent-death signal when the spawning thread exits, and a worker thread could exit
+    // before the process does.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
         runtime.block_on(supervise(holder, &delays, args.get(3..).unwrap_or_default()))
@@ -202,14 +209,16 @@ fn run_guard(args: &[OsString]) -> ExitCode {
 }
 
 struct KillDelays {
-    /// Time between SIGTERM and SIGKILL while the holder exists.
+    /// The time between SIGTERM and SIGKILL while the `jeton lock run` process still holds the
+    /// lock.
     kill_after: Duration,
-    /// Time between SIGTERM and SIGKILL if the holder has exited or can't renew the lease.
+    /// The time between SIGTERM and SIGKILL if the `jeton lock run` process has exited, or can't
+    /// renew its lease.
     without_holder: Duration,
 }
 
-/// Starts the user's command, relays the signals of the process `holder` to it, and returns its
-/// exit code.
+/// Starts the user's command, and returns the command's exit code. Meanwhile, stops the command
+/// when signalled to do so by `holder`, the pid of the process that holds the lock.
 async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Result<i32> {
     let mut signals = UnixSignals::termination()?;
     let mut children = signal(SignalKind::child())?;
@@ -245,7 +254,8 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
                     "SIGTERM" if holder_exited => Some(delays.without_holder),
                     "SIGTERM" => None,
                     "SIGUSR1" => Some(delays.without_holder),
-                    // Don't forward a signal from the terminal: the command has received it too.
+                    // Other signals come from the terminal, which also sends them to the user's
+                    // command, so don't forward them.
                     _ => continue,
                 };
                 terminated = true;
@@ -261,7 +271,8 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
     };
 
     if terminated {
-        // Processes that the command started and left behind must not outlive the lock.
+        // The user's command has exited, but processes that it started may still run. Stop them
+        // before the lock is released.
         let remaining = kill_deadline.map_or(delays.kill_after, |deadline| {
             deadline.saturating_duration_since(Instant::now())
         });

@@ -51,7 +51,8 @@ fn parse_stat(stat: &str) -> Option<Process> {
     Some(Process { parent: fields.next()?.parse().ok()?, is_zombie: state == "Z" || state == "X" })
 }
 
-/// Returns the descendants of `root`, parents first, so that a killed parent can't respawn a child.
+/// Returns the descendants of the process `root`, with each parent before its children. Killing
+/// them in this order keeps a parent from restarting a killed child.
 fn descendants(root: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
     let mut queue = vec![root];
     let mut next = 0;

@@ -37,7 +37,8 @@ pub(super) async fn list(
         _ => EventKind::Revocation,
     };
 
-    // Fetch more than `limit` events if possible, to learn whether the list is truncated.
+    // Try to fetch more events than `--limit` allows. An extra event shows that the printed list is
+    // incomplete.
     let admin = connect::client(connection).await?.admin();
     let mut events = Vec::new();
     let mut page_token = String::new();
@@ -84,8 +85,8 @@ pub(super) async fn find(
         let mut page_token = Some(String::new());
         while let Some(token) = page_token {
             let page = admin.list_events(tenant, kind, &token, deadline).await?;
-            // Revocations are listed newest first, so a page with an older position is the last
-            // that can contain the event.
+            // Revocations are listed newest first. Once a page contains a revocation from before
+            // `position`, later pages can't contain the wanted event.
             let has_older_event = kind == EventKind::Revocation
                 && page.events.iter().any(|event| event.position < position.0);
             if let Some(event) = page.events.into_iter().find(|event| event.position == position.0)

@@ -57,8 +57,8 @@ fn state_warning(
     Some(format!("The {name} belongs to {owner}, not to {subject}."))
 }
 
-/// Returns a warning if the session or parent of an exempted family is not exempted too. Revoking
-/// either would still revoke the family.
+/// Returns a warning if a family is exempted from the revocation, but its session or parent family
+/// is not. Revoking that session or parent would still revoke the family.
 fn root_warning(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
     let is_kept = |id: &str| args.except_session.iter().any(|session| session == id);
     let session = view.session.as_ref().filter(|session| !is_kept(session.as_str()));

@@ -58,7 +58,8 @@ pub struct ListArgs {
 impl FilterArgs {
     fn to_query(&self) -> anyhow::Result<Families> {
         let subject = self.subject.as_ref().or(self.user.as_ref());
-        // A query needs one main criterion. The other criteria are added as filters below.
+        // Each constructor of `Families` takes one criterion, so start with the first criterion
+        // that the user gave. The other criteria are added below.
         let mut families = match (subject, &self.client, &self.device, &self.session) {
             (Some(subject), ..) => Families::of_subject(subject),
             (None, Some(client), ..) => Families::of_client(client),

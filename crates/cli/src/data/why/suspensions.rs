@@ -47,7 +47,8 @@ pub async fn notes(
         Some((description, flag))
     });
 
-    // The list doesn't include suspensions of single families, so infer them from the logins.
+    // The cluster's list of suspensions omits suspensions of single families, so detect those from
+    // the state of each login.
     let login_notes = logins.iter().filter_map(|login| {
         let Some(Refusal::Revoked(by) | Refusal::Suspended(by)) = &login.dead else { return None };
         let is_family_suspension = by.cause == RevocationCause::Suspension

@@ -62,8 +62,9 @@ pub async fn restore(
 ) -> anyhow::Result<Printout> {
     selection.validate_kinds(&records, tenant)?;
 
-    // Kinds of records that hold logins are never restored. Ask the cluster which kinds those are,
-    // because a kind may have been declared so after the backup was taken.
+    // Records that represent logins are never restored. Ask the running cluster which record kinds
+    // hold logins, because an operator may have declared further such kinds since the backup was
+    // taken.
     let declared_kinds = admin.record_kinds_with_logins(tenant.id().as_str(), timeout).await?;
     let holds_logins = |name: &str| {
         declared_kinds
@@ -76,7 +77,7 @@ pub async fn restore(
         )));
     }
 
-    // `counts` is indexed by `Outcome`.
+    // The number of records with each outcome, indexed by `RecordRestoreOutcome`.
     let mut counts = [0_u64; 4];
     let mut restored_by_kind = BTreeMap::<String, u64>::new();
     while let Some(mut page) = records.next_records()? {
@@ -164,23 +165,25 @@ impl Selection {
                 Ok(_) if self.replace => Ok(Outcome::Replaced),
                 Ok(_) => Ok(Outcome::AlreadyExists),
                 Err(error @ Error::Refused(Refusal::TenantUnknown)) => Err(error),
-                // A refusal means that the record is missing, revoked or expired. A kind that
-                // limits failed lookups rejects any plain read, so assume that its record is
-                // missing too.
+                // A refusal means that the record is missing, revoked or expired. `InvalidArgument`
+                // means that its kind limits failed look-ups, and so allows no plain read. In both
+                // cases, assume that the record would be restored.
                 Err(Error::Refused(_) | Error::InvalidArgument { .. }) => Ok(Outcome::Restored),
                 Err(error) => Err(error),
             };
         }
 
         let request = NewRecord::new(kind.clone(), key).value(value.clone());
-        // With `--revoked`, omit the origin. The cluster then treats the record as new, so earlier
-        // revocations don't apply to it.
+        // Normally the record keeps its origin position, so that revocations since then still apply
+        // to it. `--revoked` omits the origin, so the cluster treats the record as new and not
+        // revoked.
         let request = if self.revoked { request } else { request.authenticated_at(origin) };
         let request = index.iter().copied().fold(request.create_only(), NewRecord::index_key);
 
         let mut outcome = tenant.put_record(request, timeout).await.map(|_| Outcome::Restored);
         if self.replace && matches!(outcome, Err(Error::Refused(Refusal::AlreadyExists))) {
-            // Update in place, to preserve any expiry or roots that were added after the backup.
+            // Update the existing record instead of replacing it, so that it keeps any expiry time
+            // or roots (such as a subject) that it has gained since the backup.
             let update = RecordUpdate::new(kind, key).value(value).index_keys(index);
             outcome = tenant.update_record(update, timeout).await.map(|_| Outcome::Replaced);
         }

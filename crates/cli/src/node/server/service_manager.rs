@@ -33,8 +33,9 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct ServiceManager {
     socket: Option<UnixDatagram>,
-    /// Whether `READY=1` has been sent. Reloads are not reported before that, because the
-    /// notification that completes a reload is also `READY=1`.
+    /// Whether `READY=1` has been sent. Until then, configuration reloads are not reported. The end
+    /// of a reload is also signalled by `READY=1`, which systemd would mistake for the end of
+    /// startup.
     ready_sent: AtomicBool,
 }
 
@@ -143,11 +144,11 @@ mod tests {
         let (not_ready_reason, receiver) = watch::channel(Some("waits".to_owned()));
         let mut reporter = std::pin::pin!(node.report_readiness(receiver));
 
-        // Before the timeout, only the status is sent.
+        // Before `STARTUP_TIMEOUT`, the node sends only its status text, and not `READY=1`.
         assert!(timeout(STARTUP_TIMEOUT / 2, &mut reporter).await.is_err());
         assert_eq!([receive(), receive()], [Some("STATUS=waits".to_owned()), None]);
 
-        // After the timeout, the node counts as started although it is still waiting.
+        // After `STARTUP_TIMEOUT`, the node sends `READY=1` although it is still not ready.
         assert!(timeout(STARTUP_TIMEOUT, &mut reporter).await.is_err());
         assert_eq!(receive().as_deref(), Some("READY=1"));
         assert_eq!(receive().as_deref(), Some("STATUS=waits"));

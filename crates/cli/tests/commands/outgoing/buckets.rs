@@ -44,8 +44,8 @@ fn count_valid_backups(storage: &Mutex<MockS3>, dir: &Path) -> usize {
     storage.lock().objects.values().filter(is_valid).count()
 }
 
-/// Injects one storage fault per round. `JETON_ROUNDS` sets the number of rounds, and `JETON_SEED`
-/// seeds the order of the faults.
+/// In each round, the mock S3 server simulates one fault. The environment variable `JETON_ROUNDS`
+/// sets the number of rounds, and `JETON_SEED` seeds the order of the faults.
 #[tokio::test(flavor = "multi_thread")]
 async fn last_valid_backup_survives_faults_and_crashes() {
     use Fault::*;
@@ -116,8 +116,8 @@ async fn newest_backup_with_stale_content_is_replaced() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     let node = start_with_backups(dir.path(), &url, 0, AWS_CREDENTIALS).await;
-    // The timestamps in backup names have a resolution of one second, so the first two backups may
-    // appear equally recent. Wait for a third.
+    // Wait for three backups, so that the newest is clearly newer than the oldest. The timestamps
+    // in their names count whole seconds, so the first two backups may appear equally recent.
     wait_until("there are three backups", async || storage.lock().objects.len() > 2).await;
     node.kill().await;
 
@@ -148,7 +148,8 @@ async fn failed_deletion_is_reported_until_pruning_is_disabled() {
     node.wait_for_problems(&["backup_not_deleted"]).await;
     node.kill().await;
 
-    // The problem must also be reported after a restart, even though no new backup is due.
+    // After a restart, the node must still report that it can't delete old backups, even though no
+    // new backup is due.
     let hourly = flags(&url, 2).replace("every-s 1", "every-s 3600");
     let node = Node::start(dir.path(), &hourly, AWS_CREDENTIALS).await;
     node.wait_for_problems(&["backup_not_deleted"]).await;
@@ -214,7 +215,8 @@ async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
     }
     node.kill().await;
 
-    // Nothing listens at the S3 endpoint, so uploads succeed only through the mock as a proxy.
+    // Nothing listens at this S3 endpoint. So an upload succeeds only if the node sends it to the
+    // configured proxy, which is the mock S3 server.
     let s3_endpoint = format!("http://{}", jeton_harness::ports::free_address().unwrap());
     start_with_backups(dir.path(), &s3_endpoint, 1, &format!("{AWS_CREDENTIALS} HTTP_PROXY={url}"))
         .await

@@ -58,7 +58,8 @@ async fn an_unchecked_redis_password_and_a_misspelt_redis_user_are_reported() {
         read_log(dir.path()).contains("any password") && !read_log(dir.path()).contains("hush")
     );
 
-    // A misspelt user name adds a second warning.
+    // `AUTH` with a misspelt Redis user name adds a second warning to the warning about the
+    // unchecked password.
     for (user, findings) in [("default", 1), ("defualt", 2)] {
         let auth = format!("*3\r\n$4\r\nAUTH\r\n$7\r\n{user}\r\n$1\r\nx\r\n*1\r\n$4\r\nQUIT\r\n");
         assert_eq!(node.send(&auth).await, "+OK\r\n+OK\r\n");

@@ -44,7 +44,8 @@ async fn newer_cluster_stops_serving_after_discovering_older_cluster() {
 #[tokio::test]
 async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    // `stray` is the older cluster, but only the newer cluster, `real`, gets logins.
+    // Start two separate clusters of one node each. `stray` is the older cluster and stays without
+    // logins for now. `real` is the newer cluster and gets logins.
     let stray = Node::start(dirs[0].path(), "", "").await;
     let real = Node::start(dirs[1].path(), "", "").await;
     for node in [&stray, &real] {
@@ -62,8 +63,8 @@ async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins()
     real.wait_for_problems(&["older_cluster"]).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
 
-    // While both clusters exist, the node must not acknowledge any write that could be a logout,
-    // because the logout would take effect in only one of them.
+    // While the newer cluster knows of the older cluster, it must reject every write that could be
+    // a logout. Such a logout would take effect in only one of the two clusters.
     for command in ["DEL a", "GETDEL a", "EXPIRE a 0", "FLUSHDB", "SET a out"] {
         let args: Vec<_> =
             command.split(' ').map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect();
@@ -90,7 +91,7 @@ async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins()
         assert!(refused.contains("only one of two clusters"), "{command}: {refused}");
     }
 
-    // Once the older cluster has a login too, the newer cluster stops serving.
+    // Once both clusters contain logins, the newer cluster stops serving even reads.
     json("token create --subject bob --client web", &stray.address).await;
     wait_until("the newer cluster stops serving", async || {
         real.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN")
@@ -99,7 +100,8 @@ async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins()
     let file = dirs[1].path().join("data/YIELDED");
     wait_until("the marker file is written", async || file.exists()).await;
 
-    // The marker file keeps the node from serving after a restart, even without the older cluster.
+    // The node has recorded the older cluster in a file. Because of that file, the node still
+    // refuses requests after a restart, even though the older cluster is down.
     stray.kill().await;
     real.kill().await;
     let real = Node::start(dirs[1].path(), "", "").await;
@@ -108,7 +110,8 @@ async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins()
     let older = std::fs::read_to_string(&file).unwrap();
     assert!(report.to_string().contains(older.trim()), "{report}");
 
-    // The node serves again once the operator declares that the older cluster is unrelated.
+    // The node serves requests again once the operator marks the older cluster as unrelated, by
+    // listing it in `JETON_OTHER_CLUSTERS`.
     real.kill().await;
     let real = Node::start(dirs[1].path(), "", &format!("JETON_OTHER_CLUSTERS={older}")).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);

@@ -20,17 +20,17 @@ use tokio::net::TcpListener;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Fault {
-    /// Corrupts one byte of an upload after verifying its checksum.
+    /// The mock verifies an upload's checksum, but then stores the object with one corrupted byte.
     CorruptsUploads,
     TruncatesUploads,
     /// Acknowledges uploads without storing them.
     LosesUploads,
-    /// Stores an older object under the new name.
+    /// The mock stores the content of an older object instead of the uploaded content.
     StoresStaleObject,
     CorruptsDownloads,
     Delays,
     HasNoBucket,
-    /// Every other request gets 503.
+    /// The mock responds to every second request with 503 Service Unavailable.
     IsBusy,
     /// Responds with 403 to all requests with this HTTP method.
     Refuses(&'static str),
@@ -164,8 +164,8 @@ async fn serve(
     Ok(Response::builder().status(status).header("ETag", "1").body(body.into()).unwrap())
 }
 
-/// Returns an STS response whose access key id is `token`. The credentials have already expired,
-/// which forces the node to fetch new ones.
+/// Returns a response of the AWS Security Token Service (STS), with `token` as the access key id.
+/// The credentials have already expired, which forces the node to fetch new credentials.
 fn credentials(token: &str) -> Vec<u8> {
     let xml = format!(
         "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{token}</AccessKeyId>\

@@ -37,7 +37,8 @@ impl NewFamily {
         let mut validator = Validator::default();
         let subject = validator.required("subject", subject);
         let client = validator.required("client", client);
-        // These zeros are placeholders, which `into_command` replaces.
+        // The all-zero family id and token digest are placeholders. `into_command` fills in the
+        // real values.
         let family = FamilyId([0; 16]);
         let digest = SecretDigest([0; 16]);
         let create = CreateFamily::new(family, digest, subject, client);
@@ -89,9 +90,9 @@ setters!(self: NewFamily {
     /// the tenant's setting.
     pub fn idle(idle: Duration) => self.create.idle = Some(millis(idle));
 
-    /// Sets the grace period in which a spent token still returns its successor, at most one hour.
-    /// Within it, theft can't be distinguished from a concurrent refresh. Defaults to the tenant's
-    /// setting.
+    /// Sets the grace period, at most one hour. During this period, presenting a spent token again
+    /// returns the same successor, so a theft can't be distinguished from a concurrent refresh.
+    /// Defaults to the tenant's setting.
     pub fn grace(grace: Duration) => self.create.grace = Grace::from_fields(
         Some(millis(grace)),
         self.create.grace.is_some_and(Grace::is_until_used),
@@ -120,8 +121,9 @@ setters!(self: NewFamily {
         self.create.session = self.validator.id("session", session);
 
     /// Sets the family's grant, a name of your choice that need not be created first. Revoking the
-    /// grant ([`crate::Cut::of_grant`]) revokes the family. Defaults to the grant of the family's
-    /// code, if any. A grant can have at most 1,000 families.
+    /// grant ([`crate::Cut::of_grant`]) revokes the family. If the family is created from an
+    /// authorization code, the default is that code's grant. A grant can have at most 1,000
+    /// families.
     pub fn grant(grant: impl IntoId<GrantId>) =>
         self.create.grant = self.validator.id("grant", grant);
 
@@ -136,7 +138,8 @@ setters!(self: NewFamily {
 
 create_data_setters!(NewFamily);
 
-/// The OAuth client that requests a rotation, and the origin of its request.
+/// The details of a rotation request: which OAuth client presents the token, and from which device
+/// and IP address.
 #[derive(Debug, Clone)]
 pub struct RotateContext {
     validator: Validator,
@@ -168,9 +171,9 @@ impl RotateContext {
 }
 
 setters!(self: RotateContext {
-    /// Makes this call's successor valid as well if a concurrent call rotates the token first. This
-    /// works only for opaque tokens. It is meant for frameworks that commit to a new token before
-    /// the cluster responds.
+    /// Keeps the successor that this call sends valid even if a concurrent call rotates the token
+    /// first. Both calls' successors are then valid. This works only for opaque tokens. It is meant
+    /// for frameworks that can't change their new token once the cluster has responded.
     pub fn adopt() => self.losers = Losers::Adopt;
 
     /// Sets the device that presents the token. It appears in events, and does not affect the
@@ -190,7 +193,8 @@ setters!(self: RotateContext {
 
 binding_setters!(RotateContext);
 
-/// The options of a token validation: the expected client and keys, and the read consistency.
+/// The options for validating a refresh token: the expected OAuth client, the thumbprints of its
+/// DPoP key or certificate, and the read consistency.
 #[derive(Debug, Clone, Default)]
 pub struct Check {
     pub(crate) validator: Validator,
@@ -200,8 +204,9 @@ pub struct Check {
 }
 
 impl Check {
-    /// Creates a linearizable check that accepts any client. Key bindings are checked only if you
-    /// set a key.
+    /// Creates the default options: the read is linearizable, and the token may belong to any OAuth
+    /// client. The token's binding to a DPoP key or certificate is checked only if you set a
+    /// thumbprint.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

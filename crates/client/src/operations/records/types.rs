@@ -125,11 +125,12 @@ setters!(self: NewRecord {
     /// Sets the value, at most 256 KiB. Seal it first: see [`crate::Tenant::seal_value`].
     pub fn value(value: impl Into<Bytes>) => self.put.value = value.into();
 
-    /// Sets the lifetime, at most 400 days. By default, the record never expires. That default is
-    /// allowed only for records without roots, such as a subject or a session.
+    /// Sets the record's lifetime, at most 400 days. By default, the record never expires. A record
+    /// that has a root, such as a subject or a session, must have an expiry.
     pub fn lifetime(lifetime: Duration) => self.put.lifetime = Some(millis(lifetime));
 
-    /// Sets when the record expires, instead of [`Self::lifetime`]: at most 400 days ahead.
+    /// Sets the time at which the record expires, at most 400 days from now. This is an alternative
+    /// to [`Self::lifetime`].
     pub fn expires_at(at: UnixMs) => self.put.ends_at = Some(at);
 
     /// Sets the idle lifetime, at least 1 s. The record expires if it is neither read by its key
@@ -177,9 +178,9 @@ setters!(self: NewRecord {
     /// after that position apply to the record, even if they precede its creation.
     pub fn authenticated_at(position: Position) => self.put.authenticated_at = Some(position);
 
-    /// Sets the source record, such as an authorization code, which may already be consumed.
-    /// Revocations since the source was created also apply to the new record. The new record
-    /// inherits the source's grant unless it sets its own.
+    /// Names the record from which the new record is derived, such as an authorization code. That
+    /// source record may already be consumed. Revocations made since the source was created also
+    /// apply to the new record. The new record inherits the source's grant, unless you set a grant.
     pub fn made_from(kind: impl IntoId<RecordKind>, key: KeyDigest) => {
         let kind = self.validator.id("made_from.kind", kind);
         self.put.made_from = kind.map(|kind| RecordKey { kind, key });
@@ -230,7 +231,7 @@ setters!(self: RecordUpdate {
     /// Sets the lifetime, counted from now.
     pub fn lifetime(lifetime: Duration) => self.update.lifetime = Some(millis(lifetime));
 
-    /// Sets when the record expires, instead of [`Self::lifetime`].
+    /// Sets the time at which the record expires. This is an alternative to [`Self::lifetime`].
     pub fn expires_at(at: UnixMs) => self.update.ends_at = Some(at);
 
     /// Replaces all index keys.
@@ -285,20 +286,22 @@ setters!(self: Consumption {
     pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
         self.consume.preconditions.push(precondition(name, value.as_ref()));
 
-    /// Identifies the requester, for example by session or IP address. This is for record kinds
-    /// that limit failed look-ups.
+    /// Identifies the requester, for example by session or IP address. Record kinds that limit
+    /// failed look-ups count the failures of each requester, to prevent guessing of keys.
     pub fn guesser(guesser: impl AsRef<[u8]>) => self.consume.guesser = Some(digest(guesser));
 
-    /// Sets the family that will be made from the record. The cluster stores it with the
-    /// consumption.
+    /// Sets the id of the family that you will create in exchange for this record, such as an
+    /// authorization code. The cluster stores the id with the consumed record.
     pub fn family(family: FamilyId) => self.consume.family = Some(family);
 
-    /// Treats a second consumption of the record as theft. The same command then revokes the family
-    /// that was created from the record, and everything that belongs to the record's grant. Access
-    /// tokens with that family's id are revoked even if the family was never created.
+    /// Treats a second attempt to consume the record as theft. That attempt atomically revokes the
+    /// family that was created from the record, and everything that belongs to the record's grant.
+    /// Access tokens that carry the family's id are revoked even if the family itself was never
+    /// created.
     pub fn revoke_on_replay() => self.consume.revoke_on_replay = true;
 
-    /// Keeps the value readable after the consumption, along with the time of consumption.
+    /// Keeps the record's value readable after the record has been consumed. Reads then also report
+    /// when it was consumed.
     pub fn keep_value() => self.consume.keep_value = true;
 
     /// Sets the request id. To retry a call whose outcome is unknown, pass the same id again. If
@@ -307,14 +310,14 @@ setters!(self: Consumption {
     pub fn request_id(id: RequestId) => self.request = Some(id);
 });
 
-/// The result of a consumption.
+/// The result of an attempt to consume a single-use record, such as an authorization code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Consumed {
     /// This call consumed the record. No other caller receives its value.
     First {
-        /// The record as it was put.
+        /// The record as it was stored before this call consumed it.
         record: Box<ConsumedRecord>,
-        /// Position of the consumption.
+        /// The position of the write that consumed the record.
         position: Position,
     },
     /// The consumption was refused. A refusal is final, so don't retry.
@@ -324,11 +327,11 @@ pub enum Consumed {
 /// The result of a replay check for a client assertion or a DPoP proof.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
-    /// The proof was never presented before.
+    /// The client assertion or DPoP proof was never presented before.
     Fresh,
-    /// The proof was presented before.
+    /// The client assertion or DPoP proof was presented before.
     Replay,
-    /// The proof has expired.
+    /// The client assertion or DPoP proof has expired.
     Expired,
 }
 
@@ -346,6 +349,7 @@ pub struct RecordPage {
 pub struct Collected {
     /// The number of deleted records.
     pub count: u64,
-    /// Whether expired records may remain, because the deadline passed or a request failed.
+    /// Whether the call stopped early, because its deadline passed or a request failed. If so, some
+    /// expired records may not have been deleted yet.
     pub more: bool,
 }
