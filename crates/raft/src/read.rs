@@ -33,7 +33,8 @@ use crate::types::errors::ReadError;
 use crate::types::leadership::ConfirmedIndex;
 use read_index::VoteCounter;
 
-/// Interval of background read-index rounds while clients make bounded-staleness reads.
+/// Interval at which a node fetches a new read index in the background, as long as clients make
+/// bounded-staleness reads.
 const BOUNDED_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// Background read-index rounds stop once there was no bounded-staleness read for this long.
 const BOUNDED_REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,13 +49,16 @@ const READINESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub enum Consistency {
     /// Sees everything that was acknowledged before the read began.
     Linearizable,
-    /// Sees at least everything up to this position: read your own writes.
+    /// The read sees at least all writes up to this position. A caller passes the position of its
+    /// own write to be sure that it reads that write.
     AtLeast(Position),
-    /// Sees everything that was acknowledged at least this long before the read began.
+    /// The read may be stale by at most this duration: it sees every write that was acknowledged
+    /// longer ago.
     Bounded(Duration),
 }
 
-/// The position and time at which this node may serve a read.
+/// Describes a state that is fresh enough for a read: the position that the state has reached, and
+/// the time against which the read checks expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadPoint {
     /// The response reflects at least this position.
@@ -69,10 +73,12 @@ pub struct ReadPoint {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConfirmedRound {
     pub(crate) index: ConfirmedIndex,
-    /// When the round was sent. The index covers all writes that were acknowledged before then.
+    /// When this node requested the read index. The index covers all writes that were acknowledged
+    /// before that moment.
     pub(crate) sent: Instant,
-    /// Whether the leader itself, rather than a follower, contacted the quorum. Only that shows
-    /// that the leader can commit writes.
+    /// Whether the leader itself asked a quorum to confirm the read index. A follower can ask
+    /// instead, but its success doesn't show that the leader reaches enough voters to commit
+    /// writes.
     pub(crate) leader_reached_quorum: bool,
 }
 
@@ -83,14 +89,16 @@ pub(crate) struct Reads {
     /// The reads that wait for the next read-index round, with one queue for each [`VoteCounter`].
     pending: Mutex<[Vec<oneshot::Sender<ConfirmedRound>>; 2]>,
     read_queued: Notify,
-    /// When the newest read-index round was sent in which the leader reached a quorum.
+    /// When this node last requested a read index that the leader itself then confirmed with a
+    /// quorum.
     confirmed_at: Mutex<Option<Instant>>,
     /// When this node was last known to be ready: the send time of the newest read-index round in
     /// which the leader reached a quorum, and whose index this node has applied.
     last_ready_at: Mutex<Option<Instant>>,
     /// When this follower last failed to confirm the leader with a quorum by itself.
     vote_count_failed_at: Mutex<Option<Instant>>,
-    /// The newest confirmed round whose index this node has applied.
+    /// The newest read index that a quorum has confirmed and that this node has applied, with the
+    /// time at which the index was requested.
     last_applied_round: Mutex<Option<ConfirmedRound>>,
     /// The time of the last bounded-staleness read.
     last_bounded_read: Mutex<Option<Instant>>,
@@ -102,7 +110,8 @@ pub(crate) struct Reads {
 }
 
 impl ConfirmedRound {
-    /// Extrapolates the round's timestamp to `now`. The error is at most the round's duration.
+    /// Estimates the cluster's time at `now` from the timestamp that came with the read index. The
+    /// estimate is off by at most the time that it took to obtain the index.
     pub(crate) fn stamp_at(&self, now: Instant) -> UnixMs {
         let elapsed = millis(now.saturating_duration_since(self.sent));
         self.index.stamp.plus(DurationMs(elapsed))
@@ -182,7 +191,8 @@ impl Reads {
         Ok(confirmed)
     }
 
-    /// Keeps this node's data fresh while clients make bounded-staleness reads.
+    /// Fetches and applies a new read index periodically while clients make bounded-staleness
+    /// reads, so that those reads don't have to wait.
     pub(crate) async fn run_refresh_loop(&self) {
         loop {
             self.refresh_wakeup.notified().await;
@@ -225,8 +235,8 @@ impl Reads {
         // Convert the position to its log index.
         let base = self.replica.progress().base.load(Ordering::Acquire);
         let index = (position.0 >> Position::PLACE_BITS).saturating_sub(base);
-        // Term 0 makes the wait depend on the index alone. No later leader can replace the entry of
-        // an acknowledged position.
+        // Term 0 means "unknown", so the wait ends only when the index is applied. That will happen
+        // even after a leader change, because an acknowledged entry is never replaced.
         let index = ConfirmedIndex { index, term: 0, stamp: UnixMs(0) };
         self.wait_applied(index, deadline).await?;
 
@@ -322,7 +332,8 @@ impl Reads {
         self.read_point(Consistency::AtLeast(position), deadline).await.is_ok()
     }
 
-    /// Records a bounded-staleness read, and wakes the refresh task if it is idle.
+    /// Records the time of a bounded-staleness read. Wakes the task that fetches read indexes in
+    /// the background, if that task is idle.
     fn record_bounded_read(&self, now: Instant) {
         let previous_read = self.last_bounded_read.lock().replace(now);
         if previous_read.is_none_or(|previous_read| {
@@ -337,7 +348,7 @@ impl Reads {
         at.is_some_and(|at| now.saturating_duration_since(at) < BOUNDED_REFRESH_IDLE_TIMEOUT)
     }
 
-    /// Records that this node has applied the round's index.
+    /// Records that this node has applied its log up to the read index in `confirmed`.
     fn record_applied_round(&self, confirmed: ConfirmedRound) {
         if confirmed.leader_reached_quorum {
             let mut ready_at = self.last_ready_at.lock();
@@ -367,8 +378,8 @@ impl Reads {
         self.is_lagging.load(Ordering::Relaxed)
     }
 
-    /// Updates whether this node is lagging. It is if a leader has confirmed a read index within
-    /// the readiness timeout, but this node has not applied any such index.
+    /// Updates `is_lagging`. This node is lagging if the leader has confirmed read indexes within
+    /// the readiness timeout, but the node has applied none of those indexes.
     fn update_lag(&self) {
         let (ready_at, confirmed_at) = self.readiness_times();
         let timeout = self.replica.config().timers.readiness_timeout();

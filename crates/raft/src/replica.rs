@@ -85,8 +85,8 @@ pub(crate) struct Replica {
     chosen_leader: ChosenLeader,
     yield_state: YieldState,
     stage_latencies: StageLatencies,
-    /// The encoded metadata of the state that was read last, and the state machine's counters
-    /// decoded from it.
+    /// Caches the state machine's counters, so that reads need not decode them again. Holds the
+    /// state's encoded metadata, and the counters decoded from those bytes.
     meta_cache: Mutex<(Bytes, Arc<Meta>)>,
 }
 
@@ -305,9 +305,10 @@ impl Replica {
         };
         self.stamps().record_wall_clock(self.id(), self.clock.wall(), now);
 
-        // A new leader may have applied an entry with a clock jump, but not yet the entry that
-        // reverts the jump. Timestamps based on that state would repeat the jump. So until the
-        // leader has applied an entry of its own term, it uses only the time that is not in doubt.
+        // A new leader may have applied an entry in which the cluster's clock jumped ahead, but not
+        // yet the later entry that sets the clock back. Timestamps based on that state would repeat
+        // the jump. So until the leader has applied an entry of its own term, it disregards any
+        // jump that may still be reverted.
         let trusted_time = if self.progress.term.load(Ordering::Acquire) < term {
             self.with_view(|view, meta| clock::certain_time(view, meta.clock)).flatten().ok()
         } else {
@@ -321,7 +322,8 @@ impl Replica {
         )
     }
 
-    /// Returns the last clock jump, if it can still be reverted automatically.
+    /// Returns the latest forward jump of the cluster's clock, if the jump is recent enough to be
+    /// reverted automatically.
     pub(crate) fn clock_jump(&self) -> Option<Jump> {
         let jump = self.with_view(|view, _| Jump::last(view)).and_then(|jump| jump).ok()??;
         let now = self.machine_clock();
@@ -343,13 +345,14 @@ impl Replica {
         Ok(read(&view, &meta))
     }
 
-    /// Returns the state machine's counters for `view`. The decoded counters are cached until the
-    /// next entry is applied.
+    /// Returns the state machine's counters, such as its clock and position, as stored in `view`.
+    /// The counters are decoded once, and cached until the next entry is applied.
     fn cached_meta(&self, view: &View<'_>) -> Result<Arc<Meta>, TablesError> {
         let Some(marker) = view.marker() else { return Ok(Arc::default()) };
         let mut cache = self.meta_cache.lock();
         let (bytes, meta) = &*cache;
-        // Comparing addresses suffices, because the cache keeps the compared buffer alive.
+        // Equal pointers imply equal bytes: the cache keeps its buffer allocated, so no other
+        // buffer can have the same address.
         if std::ptr::eq::<[u8]>(&**bytes, &*marker.opaque) {
             return Ok(Arc::clone(meta));
         }

@@ -64,7 +64,8 @@ pub type Entry = openraft::Entry<LeaderId, Payload>;
 pub type RaftMembership = openraft::Membership<NodeId, Member>;
 /// A membership with the log entry that set it.
 pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, Member>;
-/// The position and membership of a snapshot.
+/// A snapshot's metadata: the id of the last log entry that it includes, and the membership at that
+/// entry.
 pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, NodeId, Member>;
 
 /// Raft's `AppendEntries` request. It carries entries for a follower's log, or none as a heartbeat.
@@ -96,8 +97,8 @@ impl fmt::Display for Member {
     }
 }
 
-/// Application data of a log entry: a core entry, encoded once. The leader also keeps it decoded,
-/// so that it doesn't decode what it has just encoded.
+/// The application data of a Raft log entry: an encoded batch of commands for the state machine.
+/// The leader also keeps the decoded batch, so that it need not decode what it has just encoded.
 #[derive(Clone)]
 pub struct Proposal {
     /// The entry, as `jeton_core::codec::encode_entry` wrote it.
@@ -137,7 +138,8 @@ impl fmt::Display for Proposal {
 pub struct Applied {
     /// Replies in the order of the commands.
     pub replies: Vec<Reply>,
-    /// The index and work of each costly command, in order.
+    /// For each command that was costly to apply, its offset in the entry and the work that it
+    /// took, ordered by offset.
     pub costly: Vec<(usize, jeton_core::budget::Work)>,
     /// Time spent applying the entry's commands.
     pub elapsed: std::time::Duration,

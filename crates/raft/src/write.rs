@@ -51,7 +51,8 @@ pub(crate) struct Writes {
     disk_space: Arc<DiskSpace>,
     queue: CommandQueue,
     open_batches: OpenBatches,
-    /// Rotations that wait for a confirmed read.
+    /// Rotations that may need no log entry, such as replays. They wait for a confirmed read index,
+    /// and are then evaluated against this node's state.
     pending_rotations: Mutex<Vec<PendingCommand>>,
     rotation_notify: Notify,
     /// Whether the last proposed or forwarded batch was rejected because the leader is not ready,
@@ -132,9 +133,10 @@ impl Writes {
             return;
         }
 
-        // This node's state may be stale, so the check only chooses between the queue and a
-        // confirmed read. Only a rate limit refusal is returned at once: stale state can
-        // underestimate a rate, but never overestimate it.
+        // Evaluate a rotation against this node's state. That state may be stale, so the result
+        // only decides whether the rotation is queued for the log, or evaluated again in a
+        // linearizable read. The exception is a refusal by the rate limit, which is returned at
+        // once: a stale state can underestimate a rate, but never overestimate it.
         let now = self.replica.stamps().estimate().unwrap_or_default();
         match self.check_rotation(&pending.command, now) {
             Ok(None) => self.enqueue(pending),
@@ -144,7 +146,9 @@ impl Writes {
                 self.reply(pending, Ok(reply));
             }
             Ok(Some(read)) => {
-                // After a stall, every rotation is checked by a read first. See `rotations`.
+                // If this process has just stalled, a delayed rotation could be mistaken for reuse.
+                // So evaluate it in a linearizable read before proposing it. See the module
+                // `rotations`.
                 pending.stall_delay = self.replica.stalls().poll();
                 if matches!(read, RotationRead::Settled(_)) || pending.stall_delay.0 > 0 {
                     self.queue_for_read([pending])
@@ -156,9 +160,9 @@ impl Writes {
         }
     }
 
-    /// Removes and fails the commands of a batch whose callers may have stopped waiting. If such a
-    /// command were applied, it could undo a later write of its caller. Called for every batch
-    /// before it is proposed or forwarded.
+    /// Fails each command whose caller may already have timed out, and removes it from `batch`. If
+    /// such a command were applied, it could undo a later write of the same caller. Called for
+    /// every batch before it is proposed or forwarded.
     fn decline_late(&self, batch: &mut Vec<PendingCommand>) {
         let Some(earliest_arrival) = batch.iter().filter_map(|pending| pending.received).min()
         else {
@@ -184,7 +188,8 @@ impl Writes {
         let late: Vec<PendingCommand> = late.collect();
 
         for (pending, error) in late.into_iter().zip(errors) {
-            // Refund the estimated work that the tenant was charged in advance.
+            // The command will not be proposed, so take back the estimated work that was counted
+            // against its tenant's rate limit.
             let ticket = WorkTicket::new(&pending);
             if ticket.is_prepaid() {
                 self.queue.settle(&ticket, None);
@@ -213,14 +218,15 @@ impl Writes {
     }
 
     /// Delivers the leader's result for a forwarded command. Unlike [`Self::reply`], it doesn't
-    /// wait for local checks, because the leader has already done so.
+    /// delay a revocation's reply until all members have applied the revocation, because the leader
+    /// has already waited for that.
     fn relay_reply(&self, pending: PendingCommand, result: Result<Reply, ProposeError>) {
         self.release_duplicates(&pending, result.is_ok());
         pending.reply(result);
     }
 
-    /// Resumes the duplicate rotations that waited for this command. If the command got a reply, a
-    /// read decides the duplicates. Otherwise they are queued again.
+    /// Resumes the identical rotations that waited for the rotation `pending`. If `pending` got a
+    /// reply, they are evaluated in a linearizable read. Otherwise they are queued again.
     fn release_duplicates(&self, pending: &PendingCommand, has_reply: bool) {
         if let Some(key) = &pending.group {
             let group = self.queue.take_group(key);
@@ -229,8 +235,8 @@ impl Writes {
                     self.collapsed_rotations.fetch_add(group.len() as u64, Ordering::Relaxed);
                     self.queue_for_read(group);
                 } else {
-                    // The duplicates were never proposed, so it is safe to queue them. `true` lets
-                    // them collapse into a new group.
+                    // The duplicates were never proposed, so it is safe to queue them. With `true`,
+                    // only the first is queued, and the other duplicates wait for its result.
                     for pending in group {
                         self.queue.push(pending, true);
                     }
@@ -253,7 +259,8 @@ impl Writes {
     fn enqueue(&self, pending: PendingCommand) {
         match self.disk_space.disk_full_error(&pending) {
             Some(error) => self.reply(pending, Err(error)),
-            // `true`: a rotation waits for an identical one that is already pending.
+            // With `true`, a rotation that is identical to a pending rotation waits for that
+            // rotation's result instead of being queued.
             None => self.queue.push(pending, true),
         }
     }
@@ -327,7 +334,8 @@ impl Writes {
         self.queue.backlog().0
     }
 
-    /// Returns the numbers of proposed batches, proposed commands and collapsed rotations.
+    /// Returns three counts since startup: proposed batches, proposed commands, and rotations that
+    /// waited for an identical rotation instead of being proposed.
     pub(crate) fn counts(&self) -> [u64; 3] {
         [&self.proposed_batches, &self.proposed_commands, &self.collapsed_rotations]
             .map(|counter| counter.load(Ordering::Relaxed))

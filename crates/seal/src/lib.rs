@@ -173,8 +173,8 @@ pub fn open_text(
 ) -> Result<Zeroizing<String>, SealError> {
     let plaintext =
         context.sealer().open_versioned(TEXT_VERSION, .., seal).map_err(|error| match error {
-            // These seals have no fixed length, so a seal that is too short is reported like any
-            // other altered seal.
+            // The seals of opaque tokens have no fixed length. So report a truncated seal as an
+            // authentication failure, like any other altered seal.
             SealError::Length { .. } => SealError::Authentication,
             error => error,
         })?;
@@ -185,9 +185,10 @@ pub fn open_text(
 
 /// The ids and the first secret of a family, as a node derives them with [`derive_family`].
 pub struct DerivedFamily {
-    /// The id under which the request is stored.
+    /// The request id that the cluster stores to recognize retries. It is derived from the caller's
+    /// request id, which is never stored.
     pub request: RequestId,
-    /// The family's id, unless the caller has chosen one.
+    /// The derived id of the new family. It is used only if the caller has not chosen a family id.
     pub family: FamilyId,
     /// The secret of the family's first token.
     pub secret: Secret,

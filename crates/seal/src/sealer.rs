@@ -42,8 +42,9 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Derives the key from `secret` and `salt` with HKDF. `info` identifies purpose and layout.
-    /// The tag also authenticates `salt` and `extra_aad`.
+    /// Creates a sealer whose encryption key is derived from `secret` and `salt` with HKDF. HKDF's
+    /// `info` identifies the purpose and the format of the seals. `salt` and `extra_aad` become the
+    /// associated data, which each seal authenticates.
     #[must_use]
     pub fn new(secret: &[u8], info: &[u8], mut salt: Vec<u8>, extra_aad: &[u8]) -> Self {
         let mut key = Zeroizing::new([0; KEY_BYTES]);
@@ -69,7 +70,7 @@ impl Sealer {
         [&nonce[..], &ciphertext.expect("only messages of 256 GiB are too long to seal")].concat()
     }
 
-    /// Seals a message, and prefixes it with the layout's `version`.
+    /// Encrypts `message`, and puts the format's `version` byte in front of the result.
     #[must_use]
     pub fn seal_versioned(&self, version: u8, nonce: &[u8; NONCE_BYTES], message: &[u8]) -> Bytes {
         [&[version], &self.seal(nonce, message)[..]].concat().into()

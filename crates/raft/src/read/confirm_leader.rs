@@ -26,8 +26,8 @@ use crate::types::{Member, NodeId, Vote};
 
 /// Backoff after a failed vote query.
 const VOTE_QUERY_BACKOFF: Duration = Duration::from_millis(10);
-/// Further voters are queried if the first voters have not responded within twice their longest
-/// expected response time, plus this margin.
+/// To confirm the leader, a node first queries only the fastest voters. It waits twice their
+/// longest expected response time plus this margin, and then queries the remaining voters, too.
 const HEDGE_DELAY_MARGIN: Duration = Duration::from_millis(1);
 
 /// A member that can be asked for its vote.
@@ -59,9 +59,11 @@ impl Reads {
         Box::pin(self.confirm_by_heartbeats(deadline)).await
     }
 
-    /// Confirms leadership with heartbeats, for members whose release lacks vote queries. A leader
-    /// that has lost its quorum sends none, because a heartbeat renews the leader lease at its
-    /// receiver and so would delay an election.
+    /// Confirms leadership with heartbeats. This is the fallback if a member runs an older release
+    /// that can't be asked for its vote.
+    ///
+    /// A leader that has lost its quorum sends no heartbeats here. A heartbeat renews the leader
+    /// lease at its receiver, and so would delay the election of a new leader.
     async fn confirm_by_heartbeats(&self, deadline: Instant) -> Option<LeaderState> {
         let leader_state = self.replica.leader_state().await?;
         if !self.replica.has_lease(&leader_state) {
@@ -113,7 +115,8 @@ impl Reads {
                 biased;
                 response = responses.next() => response,
                 () = &mut hedge_timer, if !reserves.is_empty() => {
-                    // The first responses are late, so query the reserves, too.
+                    // The fastest voters have not responded in time, so query the remaining voters,
+                    // too.
                     for voter in first.iter().filter(|voter| !confirmed_by.contains(&voter.node)) {
                         self.replica.response_times().record_timeout(voter.node, start.elapsed());
                     }
@@ -132,8 +135,8 @@ impl Reads {
                     confirmed_by.push(node);
                     continue;
                 }
-                // This voter doesn't support vote queries. Fall back to heartbeats, because the
-                // quorum may need it if other voters are down.
+                // This voter's release can't be asked for its vote. Fall back to heartbeats,
+                // because this voter may be needed for a quorum if other voters are down.
                 Some((_, None)) => return Some(false),
                 // This voter has a newer vote.
                 Some((_, Some(false))) => {}
@@ -141,13 +144,13 @@ impl Reads {
                 None => {}
             }
 
-            // The voters queried so far can't form a quorum, so query the reserves.
+            // The voters queried so far can't form a quorum, so query all remaining voters.
             responses.extend(std::mem::take(&mut reserves).iter().map(query));
         }
     }
 
-    /// Returns the voters whose vote is unknown, fastest first, and how many of them complete a
-    /// quorum.
+    /// Returns the voters whose vote is not known yet, sorted by response time, fastest first. The
+    /// second value is how many of those voters must confirm the leader to reach a quorum.
     fn voters_to_query<'a>(
         &self,
         leader_state: &'a LeaderState,

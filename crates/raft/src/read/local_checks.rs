@@ -2,8 +2,8 @@
 //!
 //! It may do so for [`LOCAL_CHECK_WINDOW`] after it has *sent* a read-index round whose index it
 //! has applied. In return, the reply to a revocation (here: any write that invalidates a token,
-//! session or record) [waits](ends) until each member has applied it, or until that window has
-//! passed:
+//! session or record) [waits](revocation_wait) until each member has applied it, or until that
+//! window has passed:
 //!
 //! ```text
 //!  a member    round sent ├───────── answers locally, 1 s ─────────┤
@@ -33,39 +33,45 @@ use crate::read::{ReadPoint, Reads};
 use crate::replica::Replica;
 use crate::types::NodeId;
 
-/// How long after sending a read-index round a node may serve checks locally.
+/// How long a node may check tokens against its own rows, without a quorum, after it has requested
+/// a read index that it has since applied.
 const LOCAL_CHECK_WINDOW: Duration = Duration::from_secs(1);
 /// Interval of the read-index rounds that renew [`LOCAL_CHECK_WINDOW`]. It is short enough that
 /// several rounds may be late or lost before the window expires.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Decides when this node may serve checks locally, and how long revocations wait for other nodes.
+/// Manages local checks, in which a node reports a token as active without contacting a quorum.
+/// Decides when this node may do so, and delays the reply to a revocation until no node can miss
+/// the revocation.
 pub struct LocalChecks {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     /// The newest read-index round whose index this node has applied: the host's uptime when the
     /// round was sent, and the cluster's time that it returned.
     latest_round: Mutex<Option<(Duration, UnixMs)>>,
-    /// The highest position that a revocation has waited for.
+    /// The highest position for which a revocation has had to wait until all members apply it.
     awaited_position: watch::Sender<Position>,
-    /// The highest position that the local checks of all nodes are guaranteed to see.
+    /// All writes up to this position are visible on every node that still checks tokens locally,
+    /// without a quorum.
     visible_position: watch::Sender<Position>,
     answered_locally: AtomicU64,
     answered_by_round: AtomicU64,
     waits: Mutex<MemberWaits>,
 }
 
-/// The local check setting, and this node's statistics since startup.
+/// The setting for local checks (token checks without a quorum), and this node's statistics on
+/// those checks since startup.
 #[derive(Debug, Clone, Default)]
 pub struct LocalCheckStatus {
-    /// The setting that this node has applied.
+    /// The cluster's setting for local checks, as of the last entry that this node has applied.
     pub setting: LocalCheckSetting,
     /// Checks that this node has answered from its own rows.
     pub answered_locally: u64,
     /// Checks that the setting allows to be served locally, but that still needed a read index from
     /// a quorum.
     pub answered_by_round: u64,
-    /// The members that revocations have waited for.
+    /// How long replies to revocations were delayed until all members had applied them, and by
+    /// which members.
     pub waits: MemberWaits,
 }
 
@@ -73,9 +79,11 @@ pub struct LocalCheckStatus {
 /// attributed to the slowest member. Concurrent revocations share one wait.
 #[derive(Debug, Clone, Default)]
 pub struct MemberWaits {
-    /// The number and the total time of the waits for each member.
+    /// For each member, how often revocations had to wait for it as the slowest member, and how
+    /// long those waits took in total.
     pub by_member: BTreeMap<NodeId, (u64, Duration)>,
-    /// The slowest member and the duration of the latest wait.
+    /// The member that was the slowest to apply the latest revocation, and how long the revocation
+    /// waited for that member.
     pub latest: Option<(NodeId, Duration)>,
 }
 
@@ -98,7 +106,8 @@ impl LocalChecks {
         })
     }
 
-    /// Calls `read` with the setting that this node has applied.
+    /// Calls `read` with the cluster's setting for local checks, as of the last entry that this
+    /// node has applied.
     pub fn setting<T>(&self, read: impl FnOnce(&LocalCheckSetting) -> T) -> T {
         read(&self.replica.progress().checks.borrow().setting)
     }
@@ -108,8 +117,8 @@ impl LocalChecks {
     /// or a session.
     #[must_use]
     pub fn local_read_point(&self, kind: Option<&RecordKind>) -> Option<ReadPoint> {
-        // Read the round first, so that the setting and the membership below are at least as new as
-        // the round.
+        // Load `latest_round` before the setting and the membership. Both then reflect at least the
+        // entries up to that round's read index.
         let (sent_at, stamp) = (*self.latest_round.lock())?;
         let age = self.replica.uptime().saturating_sub(sent_at);
 
@@ -162,7 +171,8 @@ impl LocalChecks {
         }
     }
 
-    /// Runs one read-index round. On success, this renews the window for local checks.
+    /// Fetches a confirmed read index, and waits until it is applied. On success, this node may
+    /// check tokens locally for [`LOCAL_CHECK_WINDOW`], counted from the start of this call.
     async fn refresh(&self) {
         // Unlike `Instant`, the uptime includes a suspension of the machine.
         let sent_at = self.replica.uptime();

@@ -19,8 +19,8 @@ use crate::types::leadership::{ConfirmedIndex, Leadership, LeadershipId, Role};
 use crate::types::node_health::Health;
 use crate::types::{Member, NodeId};
 
-/// Number of read-index rounds that may always be in flight at once. Longer round trips than those
-/// within one data centre allow more.
+/// Number of concurrent requests for a read index that a node may always have in flight. The limit
+/// is higher if the members are in different data centres.
 const CONCURRENT_ROUNDS_MIN: usize = 2;
 /// Timeout of a read-index round, after which it is retried. If `election_max` is longer, that is
 /// used instead.
@@ -28,9 +28,11 @@ const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
 /// Backoff after a failed read-index round. Retrying sooner is useless, because a change of leader
 /// takes milliseconds.
 const ROUND_BACKOFF: Duration = Duration::from_millis(10);
-/// Backoff once rounds have failed for a second, which is longer than an election takes.
+/// Backoff between attempts to obtain a read index, once the attempts have been failing for a
+/// second. An ordinary election would have finished by then.
 const LONG_ROUND_BACKOFF: Duration = Duration::from_millis(100);
-/// After failing to reach a quorum, a follower lets the leader count the votes for this long.
+/// A follower normally asks a quorum itself to confirm the leader before a read. After that has
+/// failed, the follower leaves the confirmation to the leader for this long.
 const VOTE_COUNT_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Selects which node confirms the leader with a quorum when a follower needs a read index.
@@ -38,7 +40,8 @@ const VOTE_COUNT_BACKOFF: Duration = Duration::from_secs(5);
 pub(super) enum VoteCounter {
     /// The node that serves the read queries the voters itself, which saves a round trip.
     Reader,
-    /// The leader queries the voters, which also shows that it reaches a quorum and can commit.
+    /// The leader queries the voters. Success also shows that the leader reaches a quorum, and so
+    /// can commit writes.
     Leader,
 }
 
@@ -56,9 +59,9 @@ impl Reads {
         }
     }
 
-    /// Returns a read index for a follower. `counted` is the leadership that the follower confirms
-    /// with a quorum itself, if any. If it is still current, this leader skips its own quorum
-    /// check.
+    /// Returns a read index that a follower has requested. The follower sets `counted` if it asks a
+    /// quorum itself to confirm the leader. If `counted` matches this leader's current vote and
+    /// membership, the leader doesn't ask a quorum as well.
     pub(crate) async fn index_for_follower(
         &self,
         counted: Option<LeadershipId>,
@@ -82,8 +85,8 @@ impl Reads {
         Some(ConfirmedIndex { index: leader_state.index, term: leader_state.term(), stamp })
     }
 
-    /// Confirms a read without a round if this node is the only voter and has applied its whole
-    /// log.
+    /// Returns a confirmed read index without contacting any node. Returns `None` unless this node
+    /// is the only voter and has applied its whole log.
     fn confirm_as_sole_voter(&self) -> Option<ConfirmedRound> {
         if self.replica.has_other_voters() {
             return None;
@@ -107,7 +110,8 @@ impl Reads {
         counter: VoteCounter,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
-        // On the leader, both kinds of round are identical, so all reads share one queue.
+        // `counter` selects whether the reading node or the leader queries the voters. On the
+        // leader that makes no difference, so all reads share one queue.
         let is_shared = counter == VoteCounter::Reader || self.replica.leads();
         let counter = if is_shared { VoteCounter::Reader } else { counter };
 
@@ -148,8 +152,8 @@ impl Reads {
         }
     }
 
-    /// Retries a round until it succeeds or no reader waits any more, and sends the result to
-    /// `readers`.
+    /// Obtains a confirmed read index, and sends it to `readers`. Retries after a failure as long
+    /// as any reader is still waiting.
     async fn run_round(
         &self,
         mut counter: VoteCounter,
@@ -210,13 +214,14 @@ impl Reads {
     ) -> Option<ConfirmedIndex> {
         match &current.role {
             Role::Leader => {
-                // Don't query the voters while the cluster's time is unknown, since the attempt
-                // would fail anyway.
+                // A read index needs a timestamp. Give up before querying the voters if this leader
+                // doesn't know the cluster's time yet.
                 self.replica.leader_timestamp(Instant::now())?;
                 self.leader_read_index(&self.confirm_leader(deadline).await?)
             }
             Role::Follower { leader, member } => {
-                // Each attempt must read this node's vote again.
+                // This node's own vote counts towards the quorum, and may have changed since the
+                // previous attempt. So read the vote again.
                 let followed_leader = self.replica.followed_leader_state(*leader);
                 let can_count = self
                     .vote_count_failed_at
@@ -224,15 +229,17 @@ impl Reads {
                     .is_none_or(|at| at.elapsed() > VOTE_COUNT_BACKOFF);
                 let counted =
                     followed_leader.filter(|_| counter == VoteCounter::Reader && can_count);
-                // Boxed, because a leader's round would otherwise copy this large future, too.
+                // Box this large future. Otherwise it would enlarge the enclosing future, which is
+                // copied even on a leader, where this branch never runs.
                 Box::pin(self.request_read_index(*leader, member, counted, deadline)).await
             }
             Role::Nobody => None,
         }
     }
 
-    /// Requests the leader's read index. If `counted` is set, this node concurrently confirms that
-    /// leadership with a quorum, and both steps must succeed.
+    /// Requests a read index from the leader. If `counted` is set, this node meanwhile asks a
+    /// quorum to confirm that the leader described by `counted` still leads. Both steps must then
+    /// succeed.
     async fn request_read_index(
         &self,
         leader: NodeId,
@@ -248,8 +255,8 @@ impl Reads {
 
         let votes = async {
             let Some(leader_state) = &counted else { return Ok(()) };
-            // Time out early enough that a retry is still possible in which the leader queries the
-            // voters.
+            // Use a short timeout. If this follower can't reach a quorum, enough time must remain
+            // for a second attempt, in which the leader queries the voters.
             let deadline =
                 deadline.min(Instant::now() + self.replica.config().timers.heartbeat * 2);
             let confirmed =
@@ -264,7 +271,8 @@ impl Reads {
         tokio::try_join!(index, votes).ok().map(|(index, ())| index)
     }
 
-    /// Records that the round sent at `sent` was confirmed.
+    /// Records that a quorum has confirmed the read index that this node requested at the time
+    /// `sent`.
     fn record_confirmation(&self, sent: Instant) {
         let mut confirmed = self.confirmed_at.lock();
         *confirmed = (*confirmed).max(Some(sent));

@@ -51,7 +51,8 @@ impl Candidates {
             let latencies = self.mean_latency(*node).zip(self.mean_latency(leader));
             let is_nearer = latencies
                 .is_some_and(|(candidate, current)| candidate + LATENCY_GAIN_MIN < current);
-            // A higher priority wins. With equal priorities, the candidate must be nearer.
+            // A candidate with a higher priority than the leader is better. With equal priorities,
+            // the candidate is better only if calls would have a clearly lower latency under it.
             (self.priority(*node), is_nearer) > (self.priority(leader), false)
         })
     }

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 use crate::types::NodeId;
 use crate::types::leadership::Leadership;
 
-/// How long an operator's choice is respected, unless the leader's term ends first.
+/// How long automatic leader placement leaves a leader in place that an operator has chosen. The
+/// choice also expires when that leader's term ends.
 const LEADER_CHOICE_TTL: Duration = Duration::from_secs(3_600);
 
 /// The node that an operator last chose as leader, its term, and the time when this node learned of
@@ -20,7 +21,7 @@ const LEADER_CHOICE_TTL: Duration = Duration::from_secs(3_600);
 pub(crate) struct ChosenLeader(Mutex<Option<(NodeId, u64, Instant)>>);
 
 impl ChosenLeader {
-    /// Records an operator's choice.
+    /// Records that an operator has chosen the node `leader` to lead in `term`.
     pub(crate) fn record(&self, leader: NodeId, term: u64) {
         *self.0.lock() = Some((leader, term, Instant::now()));
     }
@@ -33,8 +34,8 @@ impl ChosenLeader {
         (is_current && chosen_at.elapsed() < LEADER_CHOICE_TTL).then_some(term)
     }
 
-    /// Records a member's report that an operator chose this node for `term`. Repeated reports
-    /// don't extend the TTL.
+    /// Records a member's report that an operator chose this node as the leader of `term`. A
+    /// repeated report doesn't postpone the expiry of that choice.
     pub(crate) fn record_report(&self, local_id: NodeId, leadership: &Leadership, term: u64) {
         let is_known = self.0.lock().is_some_and(|(_, known, _)| known >= term);
         if term == leadership.term && !is_known {
@@ -53,14 +54,15 @@ mod tests {
         let leads = |term| Leadership { role: Role::Leader, term, ..Leadership::default() };
         let chosen = ChosenLeader::default();
 
-        // A report about an earlier term is ignored.
+        // The leader of term 5 ignores a report that an operator chose it for term 4.
         chosen.record_report(2, &leads(5), 4);
         assert_eq!(chosen.chosen_term(2, &leads(5)), None);
 
         chosen.record_report(2, &leads(5), 5);
         assert_eq!([5, 6].map(|term| chosen.chosen_term(2, &leads(term))), [Some(5), None]);
 
-        // Repeating the report doesn't renew an expired choice.
+        // Once the operator's choice of leader has expired, reporting the same choice again doesn't
+        // renew it.
         tokio::time::sleep(LEADER_CHOICE_TTL).await;
         chosen.record_report(2, &leads(5), 5);
         assert_eq!(chosen.chosen_term(2, &leads(5)), None);

@@ -18,7 +18,8 @@ use crate::types::leadership::is_majority;
 /// Number of recent positions for which the reported digests are kept.
 const POSITIONS_MAX: usize = 16;
 
-/// The voters' reported digests.
+/// The digests of the whole state that the voters have reported, by position. The leader compares
+/// them to detect a node whose state has diverged.
 #[derive(Debug, Default)]
 pub(crate) struct ReportedDigests {
     by_position: BTreeMap<Position, BTreeMap<NodeId, StateDigest>>,
@@ -34,7 +35,8 @@ impl ReportedDigests {
         }
     }
 
-    /// Returns the digests on which a majority of each voter set in `configs` agrees, oldest first.
+    /// Returns each position at which a majority has reported the same state digest, with that
+    /// digest, oldest first. A majority is required in every voter set in `configs`.
     pub(crate) fn agreed_digests(
         &self,
         configs: &[BTreeSet<NodeId>],
@@ -52,8 +54,8 @@ impl ReportedDigests {
             .collect()
     }
 
-    /// Returns the newest position for which all voters have reported a digest, but no digest has a
-    /// majority.
+    /// Returns the newest position at which every voter has reported a digest of its state, but no
+    /// majority has reported the same digest.
     pub(crate) fn disputed_position(&self, configs: &[BTreeSet<NodeId>]) -> Option<Position> {
         let agreed: BTreeSet<Position> =
             self.agreed_digests(configs).into_iter().map(|(position, _)| position).collect();
@@ -69,8 +71,9 @@ impl ReportedDigests {
 }
 
 impl Replica {
-    /// Records a member's state digests. Returns the digests on which a majority agrees, and a
-    /// position at which all voters have reported without a majority, if there is one.
+    /// Records a member's state digests. Returns the digests on which a majority agrees. Also
+    /// returns the newest position, if any, for which all voters have reported digests but no
+    /// majority agrees.
     pub(crate) fn record_digests(
         &self,
         report: &HealthReport,
@@ -81,13 +84,15 @@ impl Replica {
         (digests.agreed_digests(configs), digests.disputed_position(configs))
     }
 
-    /// Forgets the digests that members reported in an earlier term.
+    /// Discards all state digests that the members have reported, so that reports from an earlier
+    /// term are not compared.
     pub(crate) fn forget_digests(&self) {
         self.digests.lock().by_position.clear();
     }
 }
 
-/// Returns the first position at which this node's digest differs from the majority's digest.
+/// Returns the first position at which the digest of this node's state differs from the digest on
+/// which the majority has `agreed`.
 pub(crate) fn first_mismatch(
     local_digests: impl IntoIterator<Item = (Position, StateDigest)>,
     agreed: &[(Position, StateDigest)],

@@ -17,7 +17,8 @@ use crate::peer::handler::RoundTrip;
 use crate::types::leadership::{Leadership, is_majority};
 use crate::types::{Member, NodeId};
 
-/// A member with a shorter round trip is assumed to be in the same data centre.
+/// The shortest round-trip time at which a member counts as remote. Below this value, the member is
+/// assumed to be in this node's data centre.
 pub(crate) const REMOTE_ROUND_TRIP_MIN: Duration = Duration::from_millis(6);
 /// Interval between round-trip measurements.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +28,8 @@ const SAMPLES_MAX: usize = 30;
 /// Number of samples needed before a round-trip time counts as known. The first samples include the
 /// connection setup.
 const SAMPLES_MIN: usize = 3;
-/// Minimum interval between pipelined requests.
+/// Minimum interval between two requests to a remote member that are sent while earlier requests
+/// are still in flight.
 pub(crate) const PACING_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Maximum number of pipelined requests per round trip.
 const IN_FLIGHT_MAX: u32 = 64;
@@ -43,19 +45,21 @@ pub(crate) struct Distances {
 /// Limits and paces the requests in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Window {
-    /// The number of requests that may be in flight without pacing.
+    /// While fewer than this many requests are in flight, the next request is sent without waiting
+    /// for `interval`.
     unpaced: usize,
-    /// The maximum number of requests in flight. It is enough to keep sending for a whole round
-    /// trip.
+    /// The maximum number of requests in flight. For remote members, it is high enough to send one
+    /// request per `interval` until the first response arrives.
     pub(crate) capacity: usize,
-    /// The interval between paced requests.
+    /// The minimum time between two requests once `unpaced` requests are in flight.
     pub(crate) interval: Duration,
 }
 
 impl Window {
     fn new(round_trip: Duration, unpaced: usize) -> Self {
         let interval = PACING_INTERVAL_MIN.max(round_trip / IN_FLIGHT_MAX);
-        // Allow one extra request, to cover the processing time at both ends.
+        // Count the requests that are sent during one round trip. Add one, because the sender and
+        // the receiver also need time to process a request.
         let per_round_trip = (round_trip.as_micros() / interval.as_micros()) as usize + 1;
         Self {
             unpaced,
@@ -68,8 +72,8 @@ impl Window {
         }
     }
 
-    /// Waits until another request may be sent. Never returns if the window is full, so the caller
-    /// must call it again when a request completes.
+    /// Waits until another request may be sent. If `in_flight` has reached the capacity, the future
+    /// never completes, so the caller must call this function again when a request finishes.
     pub(crate) async fn wait_for_capacity(self, in_flight: usize, last_sent_at: Instant) {
         if in_flight >= self.capacity {
             std::future::pending::<()>().await;
@@ -97,18 +101,20 @@ impl Distances {
         samples.iter().filter_map(to_round_trip).collect()
     }
 
-    /// Returns the network latency of a call at this node: the round trip to the leader, or to the
-    /// nearest quorum if that is longer.
+    /// Returns the network latency of a call at this node. That is the longer of two round-trip
+    /// times: to the leader, and to the nearest majority of the voters.
     pub(crate) fn call_latency(&self) -> Duration {
         Duration::from_micros(self.call_latency_micros.load(Ordering::Relaxed).into())
     }
 
-    /// Returns a pipelining window that always allows `unpaced` requests in flight.
+    /// Returns the limits on requests in flight that suit the current network latency. Up to
+    /// `unpaced` concurrent requests may always be sent without a delay.
     pub(crate) fn window(&self, unpaced: usize) -> Window {
         Window::new(self.call_latency(), unpaced)
     }
 
-    /// Records a round trip. Returns the minimum once there are enough samples.
+    /// Records a measured round-trip time to `node`. Returns the shortest of the recent
+    /// measurements, or `None` while there are too few.
     fn record(&self, node: NodeId, elapsed: Duration) -> Option<Duration> {
         let mut all = self.samples.lock();
         let samples = all.entry(node).or_default();

@@ -34,8 +34,8 @@ struct Inner {
     reports: BTreeMap<NodeId, (Instant, HealthReport)>,
     /// When this node first saw each member in the membership.
     member_since: BTreeMap<NodeId, Instant>,
-    /// When a leader last responded to a health report. This includes leaders of older releases,
-    /// whose responses contain no cluster health.
+    /// When a leader last responded to this node's health report. A response from an older release
+    /// counts, too, although it contains no information about the other members.
     leader_responded_at: Option<Instant>,
     /// The cluster health that a leader last sent to this node, and when it arrived.
     leader_report: Option<(Instant, ClusterHealth)>,

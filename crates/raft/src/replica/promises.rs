@@ -48,8 +48,8 @@ const RESUBSCRIBE_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct Promises {
     newest: Mutex<Option<LogId>>,
-    /// Each subscribed follower's stream holds a clone, so the reference count shows whether there
-    /// are subscribers.
+    /// Counts the followers that have subscribed to early commit notifications. The stream to each
+    /// such follower holds a clone of this `Arc`.
     subscriptions: Arc<()>,
 }
 
@@ -61,8 +61,8 @@ impl Promises {
         newest.filter(|id| is_proposed_by(id, vote)).map(|id| id.index())
     }
 
-    /// Returns whether any follower is subscribed, and so may apply entries before this leader
-    /// does.
+    /// Returns whether any follower has subscribed to early commit notifications. Such a follower
+    /// may apply an entry before this leader does.
     pub(crate) fn has_subscribers(&self) -> bool {
         Arc::strong_count(&self.subscriptions) > 1
     }
@@ -80,7 +80,8 @@ fn is_proposed_by(entry: &LogId, leader: &Vote) -> bool {
 /// Returns the newest uncommitted entry that would be committed once `node` has fsynced it. Returns
 /// `None` if there is none, or if the leader must not let `node` commit early.
 fn newest_entry_to_promise(metrics: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<LogId> {
-    // Promise nothing during a membership change, and nothing to a learner.
+    // Only a voter may commit entries ahead of the leader, and only while no membership change is
+    // in progress.
     let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else {
         return None;
     };
@@ -124,8 +125,9 @@ impl Replica {
                             .filter(|next| Some(*next) > last_promised)
                     };
 
-                    // Promise nothing to a voter that is unresponsive or out of disk space: reads
-                    // would wait for it.
+                    // Don't let a voter commit early if it is unresponsive or out of disk space.
+                    // The read index would include the promised entry, so reads would have to wait
+                    // for that voter.
                     if let Some(next) =
                         next.filter(|_| replica.liveness.disk_full(node) == Some(false))
                     {
@@ -175,13 +177,15 @@ impl Replica {
         }
     }
 
-    /// Commits each entry from `promises` as soon as this node has fsynced it. Runs until the
-    /// stream ends or Raft stops.
+    /// Commits entries on this follower ahead of the leader. `promises` yields the entries that
+    /// lack only this node for a quorum, so each is committed as soon as this node has fsynced it.
+    /// Runs until the stream ends or Raft stops.
     async fn commit_promised(&self, mut promises: impl Stream<Item = LogId> + Unpin) -> Option<()> {
         let mut log = self.raft.watch_log_progress();
         let mut promised = promises.next().await?;
         let mut committed = None;
-        // Don't wait for the appends: openraft responds only after its next fsync.
+        // The loop passes each new commit index to openraft in an empty append. It doesn't wait for
+        // those appends, because openraft responds only after its next fsync.
         let mut appends = FuturesUnordered::new();
 
         loop {
@@ -194,12 +198,13 @@ impl Replica {
                     .and_then(|progress| progress.last_log_id)
             };
 
-            // Commit up to the newest entry that is both promised and fsynced.
+            // Commit up to the newest entry that the leader allows this node to commit early, and
+            // that this node has fsynced.
             let leader_commit = synced.min(Some(promised)).filter(|id| is_proposed_by(id, &vote));
             if leader_commit > committed {
                 committed = leader_commit;
-                // An append without `prev_log_id` can't conflict with the log, so it only advances
-                // the commit index.
+                // Pass the new commit index to the local openraft in an empty append. Without a
+                // `prev_log_id`, the append can't conflict with the log, and has no other effect.
                 let entries = Vec::new();
                 let append = AppendRequest { vote, prev_log_id: None, entries, leader_commit };
                 appends.push(self.raft.append_entries(append));

@@ -30,7 +30,8 @@ use crate::types::{Member, NodeId, StoredMembership, TypeConfig, Vote};
 
 /// Maximum number of concurrent leadership queries to one member.
 const QUERIES_IN_FLIGHT_MAX: usize = 2;
-/// Backoff after a failed leadership query.
+/// Backoff before the leader asks a member again whether the member still follows it, after such a
+/// query has failed.
 const QUERY_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Limits the leadership queries in flight to each member.
@@ -100,14 +101,15 @@ impl LeaderState {
 }
 
 impl Replica {
-    /// Whether the applied membership has another voter than this node.
+    /// Returns whether the cluster has any voter besides this node, as of the last applied entry.
     pub(crate) fn has_other_voters(&self) -> bool {
         let membership = self.progress.membership.lock();
         membership.membership().get_joint_config().iter().flatten().any(|node| *node != self.id())
     }
 
-    /// Returns the leader state without waking the Raft task. Returns `None` unless this node leads
-    /// and has applied its whole log, so that the applied membership is current.
+    /// Returns this leader's vote, membership and read index without waking the Raft task. Returns
+    /// `None` if this node is not the leader. Also returns `None` if the log has unapplied entries,
+    /// because they might change the membership.
     pub(crate) fn idle_leader_state(&self) -> Option<LeaderState> {
         let vote = self.log_store.persisted_vote()?;
         let leads = {
@@ -126,19 +128,21 @@ impl Replica {
         (index >= last).then_some(LeaderState { vote, membership, index, since_election: None })
     }
 
-    /// Returns the leader state, or `None` if this node is not the leader.
+    /// Returns this leader's vote, membership and read index, or `None` if this node is not the
+    /// leader.
     pub(crate) async fn leader_state(&self) -> Option<LeaderState> {
         let mut leader_state =
             self.raft.with_raft_state(LeaderState::from_raft_state).await.ok()??;
-        // A follower may have committed a promised entry ahead of this leader and replied to its
-        // caller, so the read index must cover that entry.
+        // This leader may have allowed a follower to commit an entry early, and that follower may
+        // already have replied to its caller. So the read index must include that entry.
         leader_state.index =
             leader_state.index.max(self.promises.newest_index(&leader_state.vote).unwrap_or(0));
         Some(leader_state)
     }
 
-    /// Returns this follower's view of the vote and the membership of `leader`, without a read
-    /// index. Returns `None` unless this node's persisted vote is a committed vote for `leader`.
+    /// Returns the vote and the membership with which this follower can ask a quorum to confirm
+    /// `leader`. The result contains no read index. Returns `None` unless this node's persisted
+    /// vote is a committed vote for `leader`.
     pub(crate) fn followed_leader_state(&self, leader: NodeId) -> Option<LeaderState> {
         let vote = self.log_store.persisted_vote()?;
         let membership = Arc::clone(&self.progress.membership.lock());
@@ -172,7 +176,8 @@ impl Replica {
     ) -> BTreeSet<NodeId> {
         let deadline = Instant::now() + timeout;
         while let Some(leader_state) = self.leader_state().await {
-            // A leader without a lease must send no queries, so wait until it regains the lease.
+            // The queries are heartbeats, which could block an election if this leader has lost its
+            // quorum. So send them only while the leader lease is valid, and wait otherwise.
             if self.has_lease(&leader_state) {
                 return self.query_followers(&leader_state, |_| true, deadline, is_enough).await;
             }
@@ -244,7 +249,8 @@ impl Replica {
             return Ok(());
         }
 
-        // Report whether the current voters already lack a majority, or only the new voters would.
+        // Too few voters have responded. Choose the error by whether the cluster has no majority
+        // already, or would only lose its majority through the change.
         let unresponsive =
             |voters: &BTreeSet<NodeId>| voters.difference(&responders).copied().collect();
         match leadership.configs.iter().find(|voters| !has_majority(voters, &responders)) {

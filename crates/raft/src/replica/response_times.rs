@@ -29,7 +29,9 @@ impl ResponseTimes {
         *estimate = (*estimate * 3 + elapsed) / 4;
     }
 
-    /// Doubles the estimate of a member that has not responded within `waited`.
+    /// Records that a member has not responded within `waited`. Its estimated response time becomes
+    /// twice the previous estimate or twice `waited`, whichever is longer, up to
+    /// [`RESPONSE_TIME_MAX`].
     pub(crate) fn record_timeout(&self, node: NodeId, waited: Duration) {
         let mut estimates = self.0.lock();
         let estimate = estimates.entry(node).or_default();
@@ -55,7 +57,8 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// Returns the estimate after a timeout of `silence`, followed by a round trip of 120 ms.
+    /// Returns a member's estimated response time after two events: a query times out after
+    /// `silence`, and then a round trip takes 120 ms.
     fn estimate_after_timeout(silence: Duration) -> Duration {
         let times = ResponseTimes::default();
         times.record_timeout(2, silence);

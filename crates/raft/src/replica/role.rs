@@ -59,7 +59,8 @@ impl Replica {
     /// failed, unless it is shutting down or was removed from the cluster.
     pub(crate) async fn follow_consensus(&self, join_handler: &JoinHandler) {
         let reason = self.follow_metrics(join_handler).await;
-        // An unsupported level explains the stop better than openraft's own error.
+        // If openraft has stopped because this release doesn't support the cluster's level, report
+        // that cause instead of openraft's less specific error.
         let reason = self.progress.levels.unsupported().map_or(reason, |error| error.to_string());
 
         if matches!(self.health(), Health::Removed(_)) {

@@ -39,8 +39,9 @@ pub(crate) struct AppliedIndex {
     pub(crate) index: u64,
     /// Whether it is certain that the node's last run applied no entry after `index`.
     pub(crate) is_exact: bool,
-    /// The index of an entry that was suspected of stopping the log replay while `is_exact` was
-    /// false. 0 if there is none.
+    /// The index of the entry that the watchdog suspects of stopping the node during the log replay
+    /// at startup, or 0. An operator may skip that entry's commands even though `is_exact` is
+    /// false.
     pub(crate) stopped_at: u64,
 }
 
@@ -63,7 +64,8 @@ impl AppliedIndex {
         let (index, rest) = rest.split_first_chunk::<8>()?;
         let stopped_at = u64::from_be_bytes(*rest.first_chunk()?);
         let stored = Self { index: u64::from_be_bytes(*index), is_exact: *exact == 1, stopped_at };
-        // Encoding the values again verifies both the format version and the checksum.
+        // Encode the parsed values, and compare the result with the input. They match only if the
+        // input has the right format version and checksum.
         bytes.starts_with(&stored.encode()).then_some(stored)
     }
 }
@@ -73,10 +75,11 @@ pub(crate) struct AppliedFile {
     index: AtomicU64,
     is_exact: AtomicBool,
     stopped_at: AtomicU64,
-    /// Whether, at startup, the stored index may have been lower than what the previous run had
-    /// applied.
+    /// Whether the `APPLIED` file was possibly out of date at startup. If so, the node's previous
+    /// run may have applied entries beyond the index in the file.
     was_inexact: bool,
-    /// The file and its current content. `None` if it can't be opened, or the node has stopped.
+    /// The open `APPLIED` file and its current content. `None` if the file can't be opened, or if
+    /// the node has stopped.
     file: Mutex<Option<(Arc<dyn DiskFile>, AppliedIndex)>>,
 }
 
@@ -107,26 +110,31 @@ impl AppliedFile {
         applied_file
     }
 
-    /// Records that the entry at `index` was applied. Call this before sending its replies. Waits
-    /// for the disk only if the file's current content would still allow an operator to skip the
-    /// entry.
+    /// Records that the entry at `index` was applied. Call this before sending the entry's replies.
+    ///
+    /// The `APPLIED` file is normally updated later. It is written at once if its content still
+    /// claims that the entry was not applied, because an operator could then skip an acknowledged
+    /// command.
     pub(crate) fn advance(&self, index: u64, is_replaying: bool) {
         self.index.fetch_max(index, Ordering::AcqRel);
 
-        // The suspected entry has now been applied, so it must no longer be skipped.
+        // The entry that was suspected of stopping the node has now been applied. Clear the
+        // suspicion, so that an operator can no longer skip the entry's commands.
         if (1..=index).contains(&self.stopped_at.load(Ordering::Acquire)) {
             self.stopped_at.store(0, Ordering::Release);
             self.write();
         }
 
-        // Once the node serves, the file lags behind, and must be marked as inexact.
+        // After the log replay, the file is only updated in the background, so its index may be too
+        // low. Record that in the file by clearing `is_exact`.
         if self.is_exact.load(Ordering::Acquire) {
             self.is_exact.store(is_replaying && !self.was_inexact, Ordering::Release);
             self.write();
         }
     }
 
-    /// Records that a command of the entry at `index` may stop the node.
+    /// Records that a command of the entry at `index` is suspected of crashing or hanging the node,
+    /// so that an operator can skip the command.
     pub(crate) fn record_suspect(&self, index: u64, is_replaying: bool) {
         if is_replaying && self.was_inexact {
             self.stopped_at.store(index, Ordering::Release);
@@ -136,8 +144,8 @@ impl AppliedFile {
         }
     }
 
-    /// Records that no entry after the stored index was applied. This holds until the next entry is
-    /// applied.
+    /// Writes the applied index to the file, and marks it as exact: no later entry has been
+    /// applied. The mark is valid until the node applies the next entry.
     fn make_exact(&self) {
         self.is_exact.store(true, Ordering::Release);
         self.write();
@@ -153,7 +161,8 @@ impl AppliedFile {
         *self.file.lock() = None;
     }
 
-    /// Brings the file up to date.
+    /// Writes the current applied index to the `APPLIED` file, if the file's content is out of
+    /// date.
     pub(crate) fn write(&self) {
         let mut guard = self.file.lock();
         let Some((file, stored)) = &mut *guard else { return };
@@ -166,7 +175,8 @@ impl AppliedFile {
             return;
         }
 
-        // A change that forbids skipping a command must survive a power cut.
+        // Fsync if the old content allowed an operator to skip a command and the new content
+        // doesn't. Otherwise a power cut could bring the old content back.
         let needs_fsync = stored.is_exact && !is_exact || stored.stopped_at > stopped_at;
         if !needs_fsync || file.sync().is_ok() {
             *stored = current;
@@ -206,7 +216,8 @@ mod tests {
         let replay = AppliedFile::open(&dir, true);
         assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 was applied, but not recorded");
 
-        // The watchdog suspects a command of entry 4, but the entry is then applied successfully.
+        // The watchdog suspects that a command of entry 4 will stop the node, but the entry is then
+        // applied successfully.
         replay.record_suspect(4, true);
         assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 must not become skippable");
         replay.advance(4, true);
@@ -216,7 +227,8 @@ mod tests {
             AppliedIndex { index: 9, is_exact: false, stopped_at: 0 }
         );
 
-        // Later starts preserve the index of the command that stopped the node.
+        // One start stops at entry 11. The next start only gets as far as entry 4, and must keep
+        // the record that entry 11 stopped the node.
         AppliedFile::open(&dir, true).record_suspect(11, true);
         AppliedFile::open(&dir, true).advance(4, true);
         assert_eq!(
@@ -244,8 +256,8 @@ mod tests {
         dir.disk().open(&dir.path().join(APPLIED_FILE_NAME)).unwrap().sync().unwrap();
         dir.disk().sync_dir(dir.path()).unwrap();
 
-        // Only the first entry causes an fsync, because it changes the record from exact to
-        // inexact.
+        // Entry 5 causes an fsync, because the file must record that its index may be too low from
+        // now on. Entry 6 causes no fsync.
         applied_file.advance(5, false);
         applied_file.advance(6, false);
         applied_file.write();

@@ -34,8 +34,8 @@ use crate::types::{Applied, Entry, LogId, Payload, Proposal, StoredMembership, T
 const SHORT_ENTRY_COMMANDS_MAX: usize = 4;
 /// Maximum encoded size of an entry that the Raft task applies inline.
 const SHORT_ENTRY_BYTES_MAX: usize = 4 * 1024;
-/// After the Raft task had to abort applying an entry inline, this many entries go straight to the
-/// apply thread, because they are likely to block, too.
+/// The Raft task applies small entries itself, but aborts if an entry would block. After an abort,
+/// it passes this many entries straight to the apply thread, because they are likely to block, too.
 const INLINE_BACKOFF_ENTRIES: u32 = 64;
 /// Number of recent state digests to keep.
 const DIGESTS_MAX: usize = 64;
@@ -65,10 +65,11 @@ pub(crate) struct Applier {
     /// reported again. If a new leader overwrites those entries, the new entries have higher ids,
     /// so their events are reported.
     reported_up_to: Option<LogId>,
-    /// Whether an inline apply was aborted. The in-memory fields then reflect an entry that the
-    /// state doesn't contain, and must be reloaded.
+    /// Whether the Raft task began to apply an entry itself, and aborted. This applier's fields
+    /// then include effects of that entry, so they must be reloaded from the stored state.
     needs_reload: bool,
-    /// The number of upcoming entries that must not be applied inline.
+    /// The number of upcoming entries that the Raft task passes to the apply thread without trying
+    /// to apply them itself.
     inline_backoff: u32,
     /// Logs commands that may stop the node. `None` in offline tools and simulations.
     watchdog: Option<Arc<ApplyWatchdog>>,
@@ -124,7 +125,8 @@ impl Applier {
         let reload_result =
             if std::mem::take(&mut self.needs_reload) { self.reload_from_state() } else { Ok(()) };
 
-        // A caller that no longer waits is shutting down, so its result can be dropped.
+        // Sending a job's result fails only if the task that submitted the job is shutting down, so
+        // ignore those errors.
         match job {
             Job::Apply(chunk, done) => {
                 let _ = done.send(reload_result.and_then(|()| self.apply_chunk(chunk)));
@@ -168,7 +170,8 @@ impl Applier {
         *self.progress.membership.lock() = Arc::new(self.membership.clone());
     }
 
-    /// Reads the local check setting from the committed rows, and publishes it if it has changed.
+    /// Reads the setting for local checks (token checks without a quorum) from the state. If the
+    /// setting has changed, publishes it in `progress`.
     fn publish_checks(&self) -> io::Result<()> {
         let setting = LocalCheckSetting::load(&self.state.view()).map_err(io::Error::other)?;
         if setting != self.progress.checks.borrow().setting {
@@ -247,7 +250,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Tries to apply an entry without blocking. Returns `None` if the apply thread must apply it.
+    /// Tries to apply an entry directly on the Raft task, which must not block. Returns `None` if
+    /// the entry must be passed to the apply thread instead.
     fn try_apply_inline(
         &mut self,
         entry: &mut Entry,
@@ -264,7 +268,8 @@ impl Applier {
             return Ok(Some(self.publish_entry(entry.log_id, output)));
         }
 
-        // The entry would block or has raised events: discard its changes.
+        // The Raft task can't finish this entry, because the entry would block or has raised
+        // events. Discard the changes; the apply thread will apply the entry from the start.
         self.needs_reload = true;
         self.inline_backoff = INLINE_BACKOFF_ENTRIES;
         Ok(None)
@@ -293,9 +298,9 @@ impl Applier {
             }
             Payload::Normal(proposal) => {
                 let mut batch = decode_cached(proposal)?;
-                // The first commands of a term must not advance the lease time, whatever the leader
-                // has proposed. Part of the time since the previous entry passed under another
-                // leader.
+                // The first entry with commands in a term must not advance the clock for lock
+                // leases, even if the leader has proposed an advance. Part of the time since the
+                // previous entry passed under another leader.
                 let term = id.committed_leader_id().term;
                 if self.lease_term.replace(term) != Some(term) && batch.lease_advance.0 > 0 {
                     Arc::make_mut(&mut batch).lease_advance = DurationMs(0);
@@ -313,8 +318,8 @@ impl Applier {
                 let apply = || self.machine.apply(changes, LogIndex(id.index()), &batch, output);
                 match catch_unwind(AssertUnwindSafe(apply)) {
                     Ok(Ok(())) => {}
-                    // The entry was applied inline and would have blocked. The command has not
-                    // failed, so don't log it.
+                    // The Raft task tried to apply the entry itself, and had to abort to avoid
+                    // blocking. No command is at fault, so don't log a failed command.
                     Ok(Err(error)) if changes.would_block() => return Err(io::Error::other(error)),
                     Ok(Err(ApplyError::UnsupportedLevel(unsupported))) => {
                         self.progress.levels.record_unsupported(unsupported);
@@ -389,7 +394,8 @@ impl Applier {
             self.progress.record_lease_due(due);
         }
 
-        // Watchers and lock waiters on followers need this entry, so send its commit without delay.
+        // Callers at the followers may be watching for this entry's events, or waiting for a lock.
+        // So the leader must send the followers the new commit index without delay.
         if has_events || !lease_notices.is_empty() {
             self.progress.follower_waiters.record_waiter();
         }
@@ -459,7 +465,8 @@ fn decode_cached(proposal: &mut Proposal) -> io::Result<Arc<CoreEntry>> {
     Ok(entry)
 }
 
-/// Returns whether an entry touches so few rows that the Raft task may apply it inline.
+/// Returns whether an entry touches so few rows that the Raft task may apply it directly, instead
+/// of passing it to the apply thread.
 fn is_short(entry: &mut Entry) -> io::Result<bool> {
     match &mut entry.payload {
         Payload::Blank => Ok(true),
@@ -478,14 +485,16 @@ fn is_short(entry: &mut Entry) -> io::Result<bool> {
 #[derive(Default)]
 struct EntryOutput {
     wants_replies: bool,
-    /// The entry being applied, if this node is a follower whose own callers wait for the entry's
-    /// replies.
+    /// The entry that is being applied. Set only on a follower that has forwarded some of the
+    /// entry's commands, and computes the replies for its waiting callers itself.
     awaited_entry: Option<Arc<CoreEntry>>,
     replies: Vec<Reply>,
     costly: Vec<(usize, Work)>,
-    /// When the entry's first command began. Only measured if replies are wanted.
+    /// When the state machine began to apply the entry's first command. Only measured if a caller
+    /// waits for the entry's replies.
     first_command_start: Option<Instant>,
-    /// When the current command began. Only measured if replies are wanted.
+    /// When the state machine began to apply the current command. Only measured if a caller waits
+    /// for the entry's replies.
     command_start: Option<Instant>,
     command_count: usize,
     digest: Option<(Position, StateDigest)>,
@@ -494,16 +503,16 @@ struct EntryOutput {
     logins: Vec<(TenantId, SubjectId, LoginEvent)>,
     lease_due: Option<LeaseMs>,
     start: Option<Instant>,
-    /// Whether the entry may have changed the local check setting. Such an entry is never applied
-    /// inline.
+    /// Whether the entry may have changed the setting for local checks (token checks without a
+    /// quorum). Such an entry always runs on the apply thread, never on the Raft task.
     sets_local_checks: bool,
     /// Whether the entry raised any events.
     has_events: bool,
     /// Whether the entry was already in the log at startup, so that its events are not reported
     /// again.
     is_already_reported: bool,
-    /// Whether the Raft task applies the entry itself. That attempt may be aborted, so events are
-    /// not forwarded.
+    /// Whether the entry is being applied on the Raft task instead of the apply thread. The Raft
+    /// task may abort the entry, so no events are passed to the event sink meanwhile.
     is_inline: bool,
     events: Option<Arc<dyn EventSink>>,
     watchdog: Option<Arc<ApplyWatchdog>>,
@@ -555,7 +564,8 @@ impl Replies for EntryOutput {
     fn login(&mut self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
         let sink = self.events.as_ref().filter(|_| !self.is_already_reported);
         match sink {
-            // An inline apply may still be aborted, so hold the event back until the commit.
+            // The Raft task is applying this entry, and may still abort it. So hold the event back
+            // until the entry's rows are committed to the state.
             Some(_) if self.is_inline => {
                 self.logins.push((tenant.clone(), subject.clone(), event));
             }

@@ -44,9 +44,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The watchdog's poll interval during the log replay at startup. It is short, because a command
 /// can exhaust the memory within a tenth of a second.
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// A command is logged if the process's resident memory grows by this much while the command runs.
+/// The watchdog logs a command as a danger to the node if the process's resident memory grows by
+/// this much while the command is being applied.
 const MEMORY_GROWTH_THRESHOLD_MIB: u64 = 64;
-/// A command is logged if it runs for this long.
+/// The watchdog logs a command as a danger to the node if applying the command takes this long.
 const SLOW_COMMAND_THRESHOLD: Duration = Duration::from_secs(5);
 /// Interval at which a command that is still running is logged again.
 const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -57,7 +58,8 @@ pub(crate) struct ApplyWatchdog {
     entry: Mutex<Option<WatchedEntry>>,
     /// The offset of the running command within its entry.
     offset: AtomicUsize,
-    /// Whether `replay` is set. Reading this takes no lock.
+    /// Whether the node is still replaying its log at startup. Equals `replay.is_some()`, but can
+    /// be read without a lock.
     is_replaying: AtomicBool,
     replay: Mutex<Option<ReplayCursor>>,
     applied_file: AppliedFile,
@@ -121,13 +123,15 @@ impl ApplyWatchdog {
             );
         }
 
-        // Clear the recorded command, and remove the file after the last replayed entry.
+        // During the log replay, the `APPLYING` file names the running command. Clear the file now,
+        // and remove it if this was the last entry to replay.
         if self.is_replaying.load(Ordering::Relaxed) {
             let mut replay = self.replay.lock();
             replay.iter_mut().for_each(|cursor| cursor.write(None));
             if let Some(cursor) = replay.take_if(|cursor| index >= cursor.last_index) {
                 self.is_replaying.store(false, Ordering::Relaxed);
-                // If the removal fails, the next start only makes a few extra writes.
+                // A leftover file is harmless: it only makes the next start record cheap commands
+                // in the file, too.
                 let _ = cursor.disk.remove(&cursor.path);
             }
         }
@@ -143,8 +147,8 @@ impl ApplyWatchdog {
         self.applied_file.close(self.is_replaying.load(Ordering::Relaxed));
     }
 
-    /// Writes the running command to the `APPLYING` file. Logs it if the previous start crashed in
-    /// it.
+    /// Writes the running command's location to the `APPLYING` file. If the previous start crashed
+    /// while applying the same command, also logs the command as a suspect.
     #[cold]
     fn record_command(&self, offset: usize) {
         let mut replay = self.replay.lock();
@@ -159,7 +163,8 @@ impl ApplyWatchdog {
         );
 
         if cursor.previous_stop == Some(location) && !is_placeholder(command) {
-            // `log_if_running` takes this lock again.
+            // Release the lock on `self.entry`, because `log_if_running` would otherwise deadlock
+            // on it.
             drop(entry);
             self.log_if_running(id, offset, format_args!("the previous start ended while it ran"));
         }
@@ -170,7 +175,8 @@ impl ApplyWatchdog {
         entry.as_ref().map(|entry| (entry.id, self.offset.load(Ordering::Relaxed)))
     }
 
-    /// Logs a command, unless its entry has been applied meanwhile.
+    /// Logs that the command at `offset` of the entry `id` may stop this node. Does nothing if the
+    /// entry has been applied meanwhile.
     fn log_if_running(&self, id: LogId, offset: usize, reason: fmt::Arguments<'_>) {
         if let Some(entry) = self.entry.lock().as_mut().filter(|entry| entry.id == id) {
             entry.is_logged = true;
@@ -178,7 +184,8 @@ impl ApplyWatchdog {
         }
     }
 
-    /// Logs a command that may stop this node, and returns its id.
+    /// Logs that a command is suspected of crashing or hanging this node. Returns the id by which
+    /// an operator can skip the command.
     pub(crate) fn log_suspect(
         &self,
         entry: LogId,
@@ -205,10 +212,11 @@ struct ReplayCursor {
     last_index: u64,
     /// The log index and offset of the command that was running when the previous process died.
     previous_stop: Option<(u64, u64)>,
-    /// The log index and offset that the file currently contains.
+    /// The command that the `APPLYING` file currently names: its entry's log index, and its offset
+    /// in that entry.
     stored: Option<(u64, u64)>,
-    /// Whether cheap commands are written to the file, too. This is set if the previous replay did
-    /// not finish.
+    /// Whether the `APPLYING` file also records commands that touch few rows, which are normally
+    /// left out. True if the previous start did not finish its log replay.
     records_short_commands: bool,
 }
 
@@ -222,7 +230,8 @@ impl ReplayCursor {
             return None;
         };
 
-        // The file exists only if the previous start did not finish its replay.
+        // If the `APPLYING` file exists, the previous start did not finish its log replay. Record
+        // even cheap commands this time, to find the command that stopped the node.
         let records_short_commands = disk.exists(&path).unwrap_or(false);
         let file = disk.open_or_create(&path).ok();
         let bytes = file.as_ref().and_then(|file| file.read_all().ok()).unwrap_or_default();
@@ -247,7 +256,8 @@ impl ReplayCursor {
     fn write(&mut self, location: Option<(u64, u64)>) {
         let changed = std::mem::replace(&mut self.stored, location) != location;
         if changed && let Some(file) = &self.file {
-            // Zeros can stand for "no command", because the entry at index 0 has no commands.
+            // Write index 0 and offset 0 if no command is running. That is unambiguous, because the
+            // log entry at index 0 has no commands.
             let (index, offset) = location.unwrap_or_default();
             // A full disk must not stop the replay.
             let _ = file.write_at([index, offset].map(u64::to_be_bytes).as_flattened(), 0);
@@ -266,7 +276,9 @@ struct CommandCost {
 }
 
 impl CommandCost {
-    /// Adds one poll interval. Returns the memory growth in MiB if the command must be logged now.
+    /// Adds `interval` to the command's running time. If it is time to log the command as too slow
+    /// or as using too much memory, returns by how many MiB the memory has grown. Otherwise returns
+    /// `None`.
     fn record_poll(&mut self, interval: Duration, resident_mib: u64) -> Option<u64> {
         self.running_time += interval;
         let growth = resident_mib.saturating_sub(self.baseline_mib);

@@ -63,7 +63,8 @@ impl AwaitedReplies {
             // that the leader applies.
             let applied_request =
                 entry.commands.get(offset).and_then(|command| command.request.as_ref());
-            // Commands beyond the entry's budget have no reply: the leader proposes them again.
+            // A command has no reply if the entry's work budget ran out before the command was
+            // applied. The leader then proposes the command again.
             if let Some(reply) = replies.get(offset)
                 && applied_request.is_some_and(|applied_request| applied_request.id == request)
             {

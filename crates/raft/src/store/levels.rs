@@ -14,7 +14,8 @@ pub(crate) struct Levels {
     in_force: AtomicU32,
     /// Notified when a member reports the highest level that it supports.
     pub(crate) reported: Notify,
-    /// Set if this node had to stop because it doesn't know the level in force.
+    /// Set if this node had to stop because its release doesn't support the cluster's current
+    /// level.
     unsupported: Mutex<Option<UnsupportedLevel>>,
 }
 
@@ -25,7 +26,7 @@ impl Default for Levels {
 }
 
 impl Levels {
-    /// Creates the state for a release that supports levels up to `known`.
+    /// Creates the level tracker of a node whose release supports levels up to `known`.
     pub(crate) fn new(known: Level) -> Self {
         Self {
             known,

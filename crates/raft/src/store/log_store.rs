@@ -55,7 +55,8 @@ pub struct LogStore {
     pub(crate) append_latencies: Arc<DurationHistogram>,
     /// The write times of entries, if tracing is enabled.
     pub(crate) timeline: Option<Arc<Timeline>>,
-    /// The commands that this node skips, if there are any.
+    /// The commands that an operator has configured this node not to apply, or `None` if there are
+    /// none.
     pub(crate) skipped: Option<Arc<SkippedCommands>>,
 }
 

@@ -27,10 +27,10 @@ pub(crate) struct Progress {
     /// The number that is added to log indexes to form positions: a command's position is (base +
     /// index) × 2¹¹ + its offset in the entry.
     pub(crate) base: AtomicU64,
-    /// The state machine's clock.
+    /// The state machine's time as of the last applied entry, in Unix milliseconds.
     pub(crate) clock: AtomicU64,
-    /// The previous value of `clock`, if an entry has just set it back. Reset to 0 once this node's
-    /// source of timestamps has been adjusted.
+    /// If an applied entry has just set `clock` back, this is the value that `clock` had before. It
+    /// is reset to 0 once this node has also set back the clock from which it takes new timestamps.
     pub(crate) clock_set_back_from: AtomicU64,
     /// Position of the last applied command.
     pub(crate) position: AtomicU64,
@@ -40,9 +40,9 @@ pub(crate) struct Progress {
     pub(crate) digests: Mutex<VecDeque<(Position, StateDigest)>>,
     /// The state machine's clock for lock leases, in milliseconds.
     pub(crate) lease_clock: AtomicU64,
-    /// The earliest time on the lease clock at which anything may expire. It comes from the
-    /// leader's last scan and from the entries applied since. It starts at 0, so that a new leader
-    /// scans at once.
+    /// The earliest time, on the clock for lock leases, at which a lease or a wait for a lock may
+    /// expire. The leader sets it when it scans for expired leases, and applied entries can lower
+    /// it. It starts at 0, so that a new leader scans at once.
     pub(crate) lease_due: AtomicU64,
     /// Notified when `lease_due` has become earlier.
     pub(crate) lease_due_earlier: Notify,
@@ -50,9 +50,11 @@ pub(crate) struct Progress {
     pub(crate) levels: Levels,
     /// The members as of the last applied entry.
     pub(crate) membership: Mutex<Arc<StoredMembership>>,
-    /// The state for local checks. Updated before `membership` and `applied`.
+    /// The setting for local checks (token checks without a quorum), and the times of recent
+    /// changes. When an entry is applied, this field is updated before `membership` and `applied`.
     pub(crate) checks: watch::Sender<AppliedChecks>,
-    /// Tracks whether any request is waiting for followers to apply.
+    /// Tracks whether any request is waiting for the followers to apply an entry, in which case the
+    /// leader doesn't delay its appends.
     pub(crate) follower_waiters: Arc<FollowerWaiters>,
     /// The replies that callers of this node wait for, while another node leads.
     pub(crate) awaited_replies: AwaitedReplies,
@@ -77,8 +79,8 @@ impl Progress {
         Arc::clone(&self.membership.lock())
     }
 
-    /// Records that a lease may expire at `due`. Wakes the expiry task if no earlier expiry is
-    /// known.
+    /// Records that a lock's lease may expire at `due`. If `due` is earlier than all known expiry
+    /// times, wakes the task that expires leases.
     pub(crate) fn record_lease_due(&self, due: LeaseMs) {
         if self.lease_due.fetch_min(due.0, Ordering::AcqRel) > due.0 {
             self.lease_due_earlier.notify_one();

@@ -159,7 +159,8 @@ impl SkippedCommands {
     }
 }
 
-/// Fails if this node may have replied to the command's caller.
+/// Checks that the command `id` can be skipped without undoing an acknowledged write. Fails if this
+/// node may already have applied the command and replied to its caller.
 fn check_unacknowledged(id: &CommandId, applied: AppliedIndex) -> Result<(), StartError> {
     let problem = if applied.index >= id.index {
         "has already applied it, and its caller may have been told so. Check the id"

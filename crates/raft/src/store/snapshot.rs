@@ -38,7 +38,7 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Creates a handle for a file that has not been preloaded.
+    /// Creates a handle for the base file at `path`, whose content has not been read yet.
     pub fn new(path: PathBuf, bytes: u64) -> Self {
         Self { path, bytes, received: Mutex::new(None) }
     }
@@ -61,7 +61,8 @@ pub(crate) fn current_snapshot(
 /// `force` is set.
 pub struct SnapshotBuilder {
     pub(crate) machine: StateMachine,
-    /// Whether openraft requires a new snapshot, because the log is purged and it found none.
+    /// Whether a new base file must be built. openraft requires that if it finds a purged log but
+    /// no snapshot.
     pub(crate) force: bool,
 }
 

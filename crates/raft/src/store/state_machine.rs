@@ -36,8 +36,8 @@ use crate::types::{LogId, RaftMembership, SnapshotMeta, StoredMembership, TypeCo
 
 /// Maximum number of entries in one job of the apply thread.
 const CHUNK_ENTRIES_MAX: usize = 64;
-/// A chunk with more entries than this always goes to the apply thread: see
-/// [`Applier::apply_short`].
+/// If openraft delivers more than this many entries at once, they all go to the apply thread.
+/// Otherwise the Raft task may apply them itself: see [`Applier::apply_short`].
 const INLINE_CHUNK_ENTRIES_MAX: usize = 12;
 /// Size limit for decoding a [`MarkerForm`], which holds only counters and a few dozen members.
 const MARKER_BYTES_MAX: usize = 1024 * 1024;
@@ -78,9 +78,9 @@ pub trait EventSink: Send + Sync {
     fn snapshot_installed(&self) {}
 }
 
-/// The first byte of an encoded [`MarkerForm`] whose level is above the first. The level follows
-/// this byte. Releases that predate levels reject the byte, which keeps them from misreading the
-/// state.
+/// The first byte of an encoded [`MarkerForm`] once the cluster has raised its level. The level
+/// follows this byte. Releases from before the introduction of levels reject the byte, so they
+/// can't misread the state.
 const LEVEL_MARKER_TAG: u8 = 2;
 
 /// The metadata that is stored with every checkpoint and base file, in the opaque bytes of its
@@ -91,11 +91,11 @@ pub struct MarkerForm {
     pub(crate) applied: Option<(u64, u64, u64)>,
     pub(crate) membership_at: Option<(u64, u64, u64)>,
     pub(crate) membership: Bytes,
-    /// The term of the last entry with commands. It is needed because the lease clock only advances
-    /// between entries of the same term.
+    /// The term of the last applied entry that contained commands. It is stored because the clock
+    /// for lock leases only advances between two entries of the same term.
     pub(crate) leased_in: Option<u64>,
-    /// The level in force. Encoded in front of the other fields, since it decides which releases
-    /// can read them.
+    /// The cluster's level. It is encoded first, because the level determines which releases can
+    /// decode the other fields.
     #[serde(skip)]
     pub(crate) level: Level,
 }
@@ -208,7 +208,8 @@ fn log_id_from_parts(parts: (u64, u64, u64)) -> LogId {
 #[derive(Clone)]
 struct ApplyWorker {
     applier: Arc<Mutex<Applier>>,
-    /// The apply thread's queue. `None` in a simulation, which schedules each job separately.
+    /// Sends jobs to the thread that applies entries. `None` in a simulation, which has no such
+    /// thread and schedules each job itself.
     job_queue: Option<mpsc::Sender<Job>>,
 }
 
@@ -242,8 +243,8 @@ impl ApplyWorker {
     fn apply_short(&self, chunk: &mut EntryChunk) -> io::Result<()> {
         match self.applier.try_lock() {
             Some(mut applier) if chunk.len() <= INLINE_CHUNK_ENTRIES_MAX => {
-                // Convert a panic into an error, because openraft would otherwise notice it only at
-                // the next entry.
+                // Return a panic of the state machine as an error. Otherwise openraft would not
+                // notice the failure until it applies the next entry.
                 let apply = AssertUnwindSafe(|| applier.apply_short(chunk));
                 catch_unwind(apply).unwrap_or_else(|_| Err(io::Error::other("a rule panicked")))
             }

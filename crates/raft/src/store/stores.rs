@@ -75,8 +75,8 @@ pub(crate) async fn open(
             memory_bytes: config.state_memory_bytes,
             overlay_bytes_max: config.overlay_bytes_max,
             checkpoint_bytes: config.checkpoint_bytes,
-            // Vary the threshold by node id, so that the members don't all write checkpoints at
-            // once.
+            // Vary the amount of changed data that triggers a checkpoint by node id, so that the
+            // members don't all write their checkpoints at the same time.
             checkpoint_stagger_percent: dir
                 .current_stamp()
                 .map_or(0, |stamp| (stamp.node % 7 * 4) as usize),

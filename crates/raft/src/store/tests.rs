@@ -86,7 +86,8 @@ async fn first_entry_of_a_term_does_not_advance_lease_clock() {
         MarkerForm::from_marker(view.marker()).unwrap().meta().lease_clock.0
     };
 
-    // (term, milliseconds that the entry proposes, expected lease clock after the entry)
+    // Each tuple describes one entry: its term, the milliseconds by which it asks to advance the
+    // lease clock, and the expected lease clock after the entry.
     let history = [
         (1, 500, 0),
         (1, 20, 20),

@@ -1,5 +1,5 @@
-//! Records when recent entries were written and applied, for request tracing. Only used if the node
-//! exports traces.
+//! Records when recent log entries were written and applied, so that request traces can show those
+//! steps. Only used if the node exports traces.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -22,7 +22,8 @@ use jeton_storage::data_dir::{DataDir, YIELDED};
 use crate::host::worker;
 use crate::types::trouble::{Trouble, TroubleKind};
 
-/// Records whether this node refuses all calls because its cluster duplicates an older cluster.
+/// Records whether this node refuses all calls because an older cluster exists at the same
+/// addresses as its own cluster.
 pub(crate) struct YieldState {
     dir: Arc<DataDir>,
     older_cluster: OnceLock<ClusterId>,
@@ -62,8 +63,8 @@ impl YieldState {
         self.older_cluster.get().copied()
     }
 
-    /// Records that this cluster duplicates the cluster `older`, in memory only. Call
-    /// [`Self::store`] to persist this.
+    /// Records that the older cluster `older` exists at this cluster's addresses, so that this node
+    /// refuses all calls. The record is only in memory until [`Self::store`] is called.
     pub(crate) fn yield_to(&self, older: ClusterId) {
         self.older_cluster.get_or_init(|| older);
     }
@@ -86,7 +87,8 @@ impl YieldState {
         }
     }
 
-    /// Returns the problem to report to operators, if this cluster duplicates an older cluster.
+    /// Returns a problem report for operators if this node refuses all calls because it has
+    /// detected an older cluster at the same addresses.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let older = self.older_cluster()?;
         let description =

@@ -31,13 +31,15 @@ const CLOCK_REPORT_TTL: Duration = Duration::from_secs(3);
 /// of the leader.
 const CLOCK_REPORTS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The longest expected delay until a healthy member applies an entry, measured from the timestamp
-/// of the preceding entry.
+/// How late a healthy member may apply an entry that sets the cluster's clock back, measured from
+/// the timestamp of the preceding entry. A member that applies the entry later than this doesn't
+/// set its own copy of the clock back.
 const APPLY_LAG_MAX: DurationMs = DurationMs::from_secs(30);
 
 /// The clocks of the machine that the node runs on.
 pub trait Clock: Send + Sync {
-    /// The wall clock, as the machine's owner has set it. Never used to order anything.
+    /// Returns the host's wall-clock time. An administrator can set this clock, so it is never used
+    /// to order events.
     fn wall(&self) -> UnixMs;
 
     /// Returns the time since an arbitrary moment before this process started. This clock can't be
@@ -86,8 +88,8 @@ struct Inner {
     /// The cluster's clock. `None` until this node has received it from a leader, or has issued a
     /// timestamp itself.
     cluster: Option<ClusterClock>,
-    /// The last timestamp that this node issued. It never decreases while this node leads, unless
-    /// the clock is set back.
+    /// The last timestamp that this node issued as leader. While the node leads, its timestamps
+    /// never decrease, unless it sets the cluster's clock back to revert a jump.
     last_stamp: UnixMs,
     /// Whether this leader is setting the cluster's clock back. Meanwhile it ignores the timestamps
     /// of applied entries, which are still ahead of the clock.
@@ -163,7 +165,8 @@ impl Inner {
             return Some(ClusterClock::from_peer(reported_time, voter_time, uptime));
         }
 
-        // A voter that has not reported yet may still know the cluster's clock.
+        // No report so far contains the cluster's clock, but a missing voter may know it. So fall
+        // back to the wall clocks only after all voters have reported, or after the timeout.
         let all_voters_reported =
             configs.iter().flatten().all(|node| self.fresh_report(*node, uptime).is_some());
         (all_voters_reported || timed_out)
@@ -206,7 +209,8 @@ impl TimestampSource {
     pub(crate) fn update_from_leader(&self, median: UnixMs, cluster: Option<UnixMs>) {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
-        // The response may arrive after this node has become leader itself.
+        // Ignore a former leader's response that arrives after this node has become the leader
+        // itself.
         if inner.leader_since.is_none() {
             inner.median = Some(ClockReading { time: median, uptime });
             inner.cluster = cluster.map(|time| ClusterClock::from_peer(time, median, uptime));
@@ -257,7 +261,8 @@ impl TimestampSource {
             return None;
         }
 
-        // Timestamps never decrease, unless the clock is being set back on purpose.
+        // A new timestamp must not be earlier than that of the last applied entry. Drop this lower
+        // bound while the leader is deliberately setting the cluster's clock back.
         let applied = if inner.is_setting_back { UnixMs(0) } else { applied };
         inner.cluster = inner.cluster.map(|cluster| cluster.advanced_to(applied, uptime));
         let time = inner.cluster.map_or(UnixMs(0), |cluster| cluster.now(uptime));
@@ -291,8 +296,9 @@ impl TimestampSource {
         let mut inner = self.inner.lock();
 
         let halfway = to.plus(DurationMs(from.since(to).0 / 2));
-        // Correct only times near `from`. A node that applies the entry much later already has the
-        // correct time.
+        // A time of this node includes the reverted jump only if it is near `from`, the time before
+        // the clock was set back. Leave other times alone: a node that applies the entry much later
+        // already has the correct time.
         let is_affected_by_jump = |time: UnixMs| halfway < time && time <= from.plus(APPLY_LAG_MAX);
         if inner.cluster.is_some_and(|cluster| is_affected_by_jump(cluster.now(uptime))) {
             let voter_time = inner.median.map_or(to, |median| median.extrapolate(uptime));
@@ -343,8 +349,8 @@ impl TimestampSource {
         cluster.or_else(|| inner.median.map(|median| median.extrapolate(uptime)))
     }
 
-    /// Returns the cluster's time for sending to other nodes, or `None` if this node doesn't know
-    /// it or may still have to correct it.
+    /// Returns the cluster's time, to be sent to other nodes. Returns `None` if this node doesn't
+    /// know the time, or if the time may still jump because the wall clocks lagged at startup.
     pub(crate) fn certain_cluster_time(&self) -> Option<UnixMs> {
         let uptime = self.clock.uptime();
         let cluster = self.inner.lock().cluster.filter(ClusterClock::is_certain);
@@ -383,7 +389,7 @@ impl TimestampSource {
         Some(signed_difference_ms(wall, median))
     }
 
-    /// When `node` last reported.
+    /// Returns when this node last received a clock report from `node`.
     pub(crate) fn reported_at(&self, node: NodeId) -> Option<Instant> {
         self.inner.lock().reports.get(&node).map(|report| report.received_at)
     }

@@ -13,18 +13,22 @@ use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, UnixMs, millis};
 
-/// Interval between corrections. If it were shorter, the 1 % slew would be lost in rounding.
+/// Interval at which the cluster's clock is adjusted towards the voters' wall clocks. Each
+/// adjustment is at most 1 % of the interval, and would be lost in rounding if the interval were
+/// much shorter.
 const CORRECTION_INTERVAL: DurationMs = DurationMs::from_secs(1);
-/// A correction slews the clock by at most the elapsed time divided by this number.
+/// Limits how fast the cluster's clock is adjusted towards the wall clocks: by at most 1 ms for
+/// every `SLEW_DIVISOR` ms that pass.
 const SLEW_DIVISOR: u64 = 100;
-/// Longest gap between two corrections that is trusted. A longer gap means that the node was
-/// suspended, or that its uptime jumped. The cluster's clock then advances no further than the wall
-/// clocks did.
+/// If more uptime than this passes between two adjustments of the cluster's clock, the host was
+/// suspended or its uptime has jumped. The uptime is then not trusted, and the cluster's clock
+/// advances no further than the wall clocks did.
 const CORRECTION_GAP_MAX: DurationMs = DurationMs::from_secs(60);
 /// Maximum lag of the wall clocks behind the timestamp of the last applied entry. Wall clocks that
 /// lag more are assumed to be set incorrectly, and are expected to be fixed soon.
 const WALL_CLOCK_LAG_MAX: DurationMs = DurationMs::from_secs(60);
-/// For this long after startup, the clock may jump forward when lagging wall clocks are fixed.
+/// If the hosts' wall clocks are far behind at startup and are fixed within this time, the
+/// cluster's clock jumps forward to match them.
 const STARTUP_CORRECTION_WINDOW: Duration = Duration::from_secs(600);
 
 /// The cluster's clock. Stores the cluster time, wall time and uptime of its last correction, and
@@ -34,7 +38,8 @@ pub(crate) struct ClusterClock {
     time: UnixMs,
     wall_time: UnixMs,
     uptime: Duration,
-    /// Until this uptime, the clock jumps to the wall time as soon as the wall clocks stop lagging.
+    /// Set if the wall clocks were far behind at startup. If they are fixed before the host's
+    /// uptime reaches this value, the cluster's clock jumps to their time.
     correction_deadline: Option<Duration>,
 }
 
@@ -62,9 +67,9 @@ impl ClusterClock {
         self.time.plus(self.elapsed(uptime).min(CORRECTION_GAP_MAX))
     }
 
-    /// Whether the clock may be sent to other nodes. This is false while the clock waits for
-    /// lagging wall clocks to be fixed. The next leader then starts from the wall time, and waits
-    /// for the fix, too.
+    /// Returns whether this clock is reliable enough to be sent to other nodes. It is unreliable
+    /// while it waits for wall clocks that were far behind at startup to be fixed. A new leader
+    /// then doesn't inherit this clock, but starts from the wall clocks and waits for the same fix.
     pub(crate) fn is_certain(&self) -> bool {
         self.correction_deadline.is_none()
     }
@@ -79,14 +84,16 @@ impl ClusterClock {
         DurationMs(millis(uptime.saturating_sub(self.uptime)))
     }
 
-    /// Returns the clock, corrected by the wall clocks if a correction is due.
+    /// Returns this clock, adjusted towards `wall_time`. Returns it unchanged if the last
+    /// adjustment was less than [`CORRECTION_INTERVAL`] ago.
     pub(crate) fn corrected(mut self, wall_time: UnixMs, uptime: Duration) -> Self {
         let elapsed = self.elapsed(uptime);
         if elapsed < CORRECTION_INTERVAL {
             return self;
         }
 
-        // After a long gap, count only the time that the wall clocks confirm.
+        // If the last adjustment was long ago, the uptime may have jumped. In that case, advance by
+        // no more than the wall clocks have advanced.
         let confirmed_elapsed = if elapsed > CORRECTION_GAP_MAX {
             elapsed.min(wall_time.since(self.wall_time))
         } else {
@@ -98,7 +105,8 @@ impl ClusterClock {
         self.time = self.time.plus(confirmed_elapsed);
         self.wall_time = wall_time;
 
-        // The wall clocks lagged at startup. If they have been fixed, jump to their time.
+        // A deadline is set if the wall clocks were far behind at startup. If they have been fixed
+        // since, set the cluster's clock to their time in one step.
         if let Some(deadline) = self.correction_deadline {
             if wall_time.plus(WALL_CLOCK_LAG_MAX) >= self.time {
                 return Self::from_wall_time(wall_time, self.time, self.uptime);
@@ -108,7 +116,7 @@ impl ClusterClock {
             }
         }
 
-        // Slew towards the wall time.
+        // Move the cluster's clock towards the wall time, by at most 1 % of the elapsed time.
         let slew_max = DurationMs(confirmed_elapsed.0 / SLEW_DIVISOR);
         self.time = wall_time.clamp(self.time.minus(slew_max), self.time.plus(slew_max));
         self
@@ -210,7 +218,8 @@ mod tests {
         clocks.advance(Duration::from_secs(8 * 3_600));
         assert_eq!(clocks.ahead_ms(), 0, "a suspension of eight hours must be counted");
 
-        // A suspension is also counted correctly if the wall clocks jump forty days ahead.
+        // The host sleeps for an hour while the wall clocks jump forty days ahead. The cluster's
+        // clock must advance only by that hour.
         clocks.shift_wall_clocks(FORTY_DAYS_MS);
         let before = clocks.clock.now(clocks.uptime);
         clocks.advance(Duration::from_secs(3_600));
@@ -243,7 +252,7 @@ mod tests {
         assert_eq!(clocks.clock.now(clocks.uptime), correct_time.plus(DurationMs::from_secs(1)));
         assert!(clocks.clock.is_certain());
 
-        // The clock accepts only one such jump.
+        // When the wall clocks jump a second time, the cluster's clock doesn't jump with them.
         clocks.shift_wall_clocks(FORTY_DAYS_MS);
         assert!(within_one_percent(10).contains(&clocks.run(10)));
     }
@@ -256,7 +265,8 @@ mod tests {
         clocks.run(601);
         assert!(clocks.clock.is_certain());
 
-        // The wall clocks are fixed too late, so the cluster's clock doesn't jump.
+        // The wall clocks are fixed more than ten minutes after startup, so the cluster's clock no
+        // longer jumps to their time.
         clocks.wall_time = START.plus(DurationMs::from_secs(40 * 86_400));
         assert!(within_one_percent(10).contains(&clocks.run(10)));
     }

@@ -27,15 +27,18 @@ use tokio::time::Instant;
 use super::clock::Clock;
 use crate::types::errors::ProposeError;
 
-/// A longer gap between two polls counts as a stall.
+/// The process counts as having stalled if more than this time passes between two polls of the
+/// stall detector.
 const STALL_THRESHOLD: Duration = Duration::from_millis(300);
 /// Time that the node needs after a stall to read the requests that waited in its sockets.
 pub(crate) const SOCKET_DRAIN_WINDOW: Duration =
     Duration::from_millis(outages::STALL_RECOVERY_PERIOD.0);
-/// The time that the process is assumed to have spent reading sockets during each stall. It ensures
-/// that a drain window ends even if stalls follow each other without a break.
+/// The time that the process is assumed to spend reading its sockets even during a stall. Without
+/// this assumption, back-to-back stalls would make all later requests count as delayed by the first
+/// stall.
 const DRAIN_PROGRESS_PER_STALL: Duration = Duration::from_millis(100);
-/// Minimum length of the stalls whose delays are summed when a write has waited through several.
+/// If a write may have waited through several stalls of this process, the durations of the stalls
+/// are added up. Only stalls of at least this length count towards the sum.
 const LONG_STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Maximum number of recorded stalls. Enough to cover more than a minute.
 const STALL_HISTORY_MAX: usize = 256;
@@ -64,7 +67,9 @@ struct ClockSample {
 struct Stall {
     start: ClockSample,
     end: ClockSample,
-    /// Start of the socket drain window: the end of this stall, postponed by later stalls.
+    /// When the node began to read the requests that piled up in its sockets during this stall.
+    /// That is the end of the stall, but each further stall that interrupts the reading moves this
+    /// time later.
     drain_start: Instant,
 }
 
@@ -102,7 +107,9 @@ impl StallDetector {
         let gap = Stall { start, end, drain_start: end.instant };
 
         if gap.length() > STALL_THRESHOLD && !Fault::UnnoticedStandstill.is_planted() {
-            // This stall has interrupted the reading of sockets, so extend the open drain windows.
+            // The node may still have been reading requests that piled up during earlier stalls.
+            // This stall has interrupted the reading, so postpone the time at which it counts as
+            // finished.
             for earlier in &mut history.stalls {
                 if start.instant < earlier.drained_at() {
                     earlier.drain_start +=
@@ -121,10 +128,11 @@ impl StallDetector {
 }
 
 impl StallHistory {
-    /// Returns the stalls whose drain window ends after `received`, newest first.
+    /// Returns the stalls that are recent enough to have delayed a request that was read from its
+    /// socket at `received`, newest first.
     fn since(&self, received: Instant) -> impl Iterator<Item = &Stall> {
         let is_recent = move |stall: &&Stall| received < stall.drain_start + SOCKET_DRAIN_WINDOW;
-        // Fast path: if the newest stall is not recent, no stall is.
+        // Skip the scan if even the newest stall is too old to have delayed the request.
         let count = self.stalls.back().filter(is_recent).map_or(0, |_| STALL_HISTORY_MAX);
         self.stalls.iter().rev().take(count).filter(is_recent)
     }
@@ -141,8 +149,8 @@ impl Stall {
         self.drain_start + self.length().min(SOCKET_DRAIN_WINDOW)
     }
 
-    /// Returns the part of this stall that is missing from the measured age of a request that was
-    /// read at `received`.
+    /// Returns how long this stall may have delayed a request beyond what the request's measured
+    /// age shows. The age only counts from `received`, when the request was read from its socket.
     fn uncounted_delay(&self, received: Instant) -> Duration {
         let counted = self.end.instant.saturating_duration_since(self.start.instant.max(received));
         self.length().saturating_sub(counted)
@@ -240,7 +248,8 @@ mod tests {
         assert_eq!(remaining_time(&stalls, resumed_at, SECOND * 5), None);
         assert_eq!(remaining_time(&stalls, resumed_at, SECOND * 10), Some(SECOND * 2));
 
-        // Two seconds later, the delayed write has run out of time. New writes are unaffected.
+        // Two seconds later, the write that waited through the stall has used up its timeout. A
+        // write that arrives now keeps its full timeout.
         run_for(&stalls, 20).await;
         assert_eq!(
             remaining_time(&stalls, resumed_at, SECOND * 10),

@@ -7,14 +7,17 @@ use jeton_core::budget::Work;
 /// A tenant's rate limit for costly work. It equals four commands per second that each use their
 /// whole budget.
 pub(crate) const WORK_PER_SECOND: Work = Work(4 * Work::COMMAND.0);
-/// A tenant's costly work may use a thread's time divided by this number.
+/// Limits a tenant's costly commands and reads to the fraction `1 / TIME_SHARE_DIVISOR` of one
+/// thread's time.
 const TIME_SHARE_DIVISOR: u128 = 6;
-/// Replaces [`TIME_SHARE_DIVISOR`] for [heavy](Work::HEAVY) work, which gets a smaller share of a
-/// thread's time because it noticeably delays other callers.
+/// Limits a tenant's [heavy](Work::HEAVY) work to the fraction `1 / HEAVY_TIME_SHARE_DIVISOR` of
+/// one thread's time. This is stricter than [`TIME_SHARE_DIVISOR`], because heavy work noticeably
+/// delays other callers.
 const HEAVY_TIME_SHARE_DIVISOR: u128 = 16;
 
-/// Returns the work to charge for pacing: the counted work, or more if it ran slowly. Static costs
-/// can't reflect whether rows came from the disk, or how busy the machine is.
+/// Returns the work to count against a tenant's rate limit: `counted`, or the work that corresponds
+/// to the running time `elapsed` if that is more. `counted` is based on fixed costs, so it doesn't
+/// reflect reads from disk or a busy machine.
 #[must_use]
 pub fn timed_work(counted: Work, elapsed: Duration) -> Work {
     let divisor = if counted > Work::HEAVY { HEAVY_TIME_SHARE_DIVISOR } else { TIME_SHARE_DIVISOR };

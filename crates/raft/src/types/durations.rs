@@ -1,4 +1,4 @@
-//! Histograms of durations. Each added duration costs two atomic additions.
+//! Lock-free histograms of durations. Recording a duration only updates two atomic counters.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -114,7 +114,8 @@ pub struct ConfirmedIndex {
     pub stamp: UnixMs,
 }
 
-/// Identifies a leader and its voters. A term is not enough: openraft allows two leaders per term.
+/// Identifies a leader and the membership under which it leads. The term alone would not identify
+/// the leader, because openraft allows two leaders in the same term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeadershipId {
     /// The leader's vote.

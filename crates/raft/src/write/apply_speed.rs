@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use jeton_core::limits::BATCH_COMMANDS_MAX;
 
-/// Minimum size of a sampled entry. Smaller entries don't predict the throughput under load.
+/// An entry must have at least this many commands to count towards the estimate of the apply speed.
+/// Smaller entries don't predict the throughput under load.
 const SAMPLE_COMMANDS_MIN: usize = 32;
 /// Initial estimate of the apply time per command.
 const INITIAL_NANOS_PER_COMMAND: u64 = 20_000;
-/// Target for the apply time of one batch while several tenants are active.
+/// While several tenants are active, batches are sized so that applying one batch takes about this
+/// long.
 const SHARED_BATCH_TIME: Duration = Duration::from_millis(5);
 
 /// Moving average of the apply time per command, in nanoseconds.
@@ -41,7 +43,8 @@ impl ApplySpeed {
         Duration::from_nanos(self.0.load(Ordering::Relaxed).saturating_mul(commands as u64))
     }
 
-    /// Returns a batch size small enough not to delay other tenants for long.
+    /// Returns the maximum number of commands per batch while several tenants are active. The limit
+    /// keeps one tenant's batch from delaying the other tenants for long.
     pub(crate) fn shared_batch_commands(&self) -> usize {
         let commands_in_target_time =
             SHARED_BATCH_TIME.as_nanos() / self.time_for(1).as_nanos().max(1);

@@ -54,7 +54,8 @@ const IDLE_ENTRY_INTERVAL: Duration = Duration::from_millis(outages::IDLE_ENTRY_
 /// Interval at which the batcher rechecks deadlines and tenants' work debts while commands are
 /// pending.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// Retry delay for a costly command that was shed from the queue.
+/// The time that a caller should wait before it retries a costly command that was rejected after
+/// being throttled for too long.
 const SHED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Backoff after the leader or openraft has rejected a batch.
 const REJECTION_BACKOFF: Duration = Duration::from_millis(5);
@@ -156,14 +157,16 @@ impl Completion {
             }
         }
 
-        // The entry's budget ran out before these commands were applied.
+        // The remaining commands were not applied, because the entry's work budget ran out. Queue
+        // them again for a later entry.
         if slots.len() > 0 {
             self.writes.queue.requeue(slots.flatten().collect());
         }
     }
 
-    /// Charges tenants for the actual work of the commands that were costly, or were expected to
-    /// be. Only the first `applied_count` commands of the batch were applied.
+    /// Counts the actual work of each command against its tenant's rate limit, if the command was
+    /// costly or was expected to be costly. Only the first `applied_count` commands of the batch
+    /// were applied.
     fn settle_work(&self, applied_count: usize, costly: &[(usize, Work)]) {
         let mut costly = costly.iter().peekable();
         for (offset, ticket) in self.batch.tickets.iter().enumerate() {
@@ -373,7 +376,9 @@ impl Writes {
             let mut batch = self.filter_by_disk_space(batch);
             self.decline_late(&mut batch);
             if !batch.is_empty() {
-                // Space the batches out, so that an apply backlog is detected in time.
+                // Delay the next extra batch by at least the time that this batch takes to apply.
+                // If the state machine falls behind, the batcher then notices before it proposes
+                // more.
                 let apply_time = self.queue.speed.time_for(batch.len());
                 batcher.next_extra_batch_at = Some(now + apply_time.max(window.interval));
                 batcher.next_idle_entry_at = Some(now + IDLE_ENTRY_INTERVAL);
@@ -394,8 +399,9 @@ impl Writes {
 
         let is_needed = self.replica.progress().levels.in_force() >= Level::OF_INTERRUPTED_GRACE
             && !Fault::MissingPulse.is_planted();
-        // A batch that is still in flight means that commits have stalled. That is a real outage,
-        // so an empty entry must not hide it.
+        // Propose no empty entry while a batch is still in flight, because commits have then
+        // stalled. The state machine detects outages by the time gap between entries, and an empty
+        // entry would hide this outage.
         let is_serving = self.open_batches.is_empty()
             && self.replica.leads_and_serves()
             && self.replica.health() != Health::Stopping
@@ -466,7 +472,8 @@ impl Writes {
         accepted
     }
 
-    /// Starts a batch that never ends, as if clients were always writing.
+    /// Registers a batch as permanently in flight, so that a test can simulate clients that are
+    /// always writing.
     #[cfg(test)]
     pub(crate) fn start_endless_batch(&self) {
         self.open_batches.start(Vec::new());

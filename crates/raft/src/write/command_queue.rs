@@ -33,14 +33,16 @@ use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
 use lanes::Lanes;
 
-/// Queue capacity in commands. Lanes below their fair share may exceed it.
+/// The number of commands at which the queue is full. A full queue still admits commands of a
+/// caller that uses less than its fair share.
 const QUEUE_COMMANDS_MAX: usize = 65_536;
 /// Queue capacity in bytes. A node with little memory reduces it by up to half.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Lanes below their fair share are shed only once the queue reaches this multiple of its capacity.
+/// A full queue still admits callers that use less than their fair share, until it holds this
+/// multiple of its capacity.
 const OVERCOMMIT_FACTOR: usize = 2;
-/// Number of batches that may always be in flight. Further batches start only under extra
-/// conditions.
+/// The number of batches that a leader may always have in flight. It starts further batches only if
+/// they are full or the quorum is distant, and only while the state machine keeps up.
 pub(crate) const BATCHES_MIN: usize = 2;
 /// Maximum size of a command: the largest record value, plus headroom.
 const COMMAND_BYTES_MAX: usize = 512 * 1024;
@@ -54,14 +56,17 @@ pub(crate) struct PendingCommand {
     pub(crate) bytes: usize,
     /// The level that must be in force before the command may be proposed.
     pub(crate) level: Level,
-    /// When the request's age was last updated. See [`Self::update_age`].
+    /// The time up to which the command's wait on this node has been added to the request's age.
+    /// See [`Self::update_age`].
     pub(crate) age_updated_at: Instant,
-    /// Upper bound on the delay from stalls of this node, which the request's age does not include.
+    /// The longest time that the request may have waited unread while this process was stalled. The
+    /// request's measured age doesn't include this time.
     pub(crate) stall_delay: DurationMs,
     /// When the request was read from a socket; `None` for an internal command.
     pub(crate) received: Option<Instant>,
     pub(crate) deadline: Instant,
-    /// The deadline, minus any time that the request may have lost in a stall.
+    /// The latest time at which the command may be proposed: its deadline, minus the time that the
+    /// request may have waited unread while this process was stalled.
     pub(crate) propose_by: Instant,
     pub(crate) tag: u64,
     pub(crate) sink: Arc<dyn ReplySink>,
@@ -73,7 +78,8 @@ pub(crate) struct PendingCommand {
     pub(crate) group: Option<RotationKey>,
     /// Whether an earlier attempt to propose or forward the command had an unknown outcome.
     pub(crate) in_doubt: bool,
-    /// The estimated work that was charged to the tenant when the command joined a batch.
+    /// The command's estimated work, which was counted against its tenant's rate limit in advance,
+    /// when the command was put into a batch.
     pub(crate) prepaid_work: Work,
 }
 
@@ -140,7 +146,8 @@ impl PendingCommand {
             return;
         }
 
-        // Advance by whole milliseconds, so that the next update includes the remaining fraction.
+        // Advance `age_updated_at` only by the whole milliseconds that are added to the age. The
+        // remaining fraction of a millisecond is then counted by the next update.
         self.age_updated_at += Duration::from_millis(held_ms);
         Arc::make_mut(&mut self.command).add_age(DurationMs(held_ms));
     }
@@ -156,8 +163,9 @@ pub(crate) struct RotationKey {
 }
 
 impl Hash for RotationKey {
-    /// Hashes the token's random digest in place of the whole token and its tenant. The client and
-    /// the binding are hashed, too, because a caller could otherwise vary them to cause collisions.
+    /// Hashes the token's digest, the OAuth client and the binding. The digest is random, so the
+    /// tenant and the rest of the token can be left out. The client and the binding can't be left
+    /// out, because a caller could vary them to create many keys with the same hash.
     fn hash<H: Hasher>(&self, state: &mut H) {
         let (Presented::Native(PresentedToken { digest, .. }) | Presented::Opaque(digest)) =
             self.token;
@@ -185,7 +193,8 @@ fn total_bytes(group: &[PendingCommand]) -> usize {
     group.iter().map(|pending| pending.bytes).sum()
 }
 
-/// Whether a command is a revocation. Revocations are proposed first and shed last.
+/// Returns whether a command is a revocation. Revocations are proposed before other commands, and
+/// are the last to be rejected under overload.
 pub(crate) fn is_urgent(command: &Command) -> bool {
     command.operation.is_revocation()
 }
@@ -198,7 +207,8 @@ struct Queue {
     /// Total number of duplicate rotations in `groups`. `grouped_bytes` is their total size.
     grouped_count: usize,
     grouped_bytes: usize,
-    /// A lower bound for the deadlines of all waiting commands, which avoids needless scans.
+    /// No waiting command has an earlier deadline than this. Until this time, the queue need not be
+    /// scanned for expired commands.
     earliest_deadline: Option<Instant>,
     is_closed: bool,
     /// Capacity in bytes. Defaults to [`QUEUE_BYTES_MAX`].
@@ -226,8 +236,9 @@ impl CommandQueue {
         Self { queue: Mutex::new(Queue { bytes_max, ..Queue::default() }), ..Self::default() }
     }
 
-    /// Queues a command, or fails it at once if it is not admitted. With `collapse`, a rotation
-    /// waits for an identical pending rotation instead.
+    /// Queues a command, or fails it at once if the queue can't accept it. If `collapse` is true
+    /// and an identical rotation is already pending, the command is not queued, but waits for that
+    /// rotation's result.
     pub(crate) fn push(&self, mut pending: PendingCommand, collapse: bool) {
         let key = if collapse { RotationKey::from_command(&pending.command) } else { None };
         let mut queue = self.queue.lock();
@@ -237,7 +248,8 @@ impl CommandQueue {
             return;
         }
 
-        // A duplicate joins the group of the pending rotation. A first rotation opens a new group.
+        // If an identical rotation is pending, add this command to the duplicates that wait for it.
+        // Otherwise create an empty list for later duplicates of this command.
         if let Some(key) = key {
             queue.record_deadline(pending.deadline);
             let bytes = pending.bytes;
@@ -279,11 +291,12 @@ impl CommandQueue {
         self.queue.lock().lanes.take(commands_max, bytes_max)
     }
 
-    /// Returns the next batch to propose, and the costly commands that have waited too long and
-    /// must be shed. The batch may be empty if only throttled commands are queued.
+    /// Returns two lists: the next batch to propose, and the costly commands that have been
+    /// throttled for too long and must be rejected. The batch may be empty if all queued commands
+    /// are throttled.
     ///
-    /// If `is_state_backlogged` returns true, the state is short of memory, and the batch gets no
-    /// costly commands except revocations.
+    /// `is_state_backlogged` reports whether the node's state is short of memory. In that case,
+    /// revocations are the only costly commands that the batch may contain.
     pub(crate) fn take_paced(
         &self,
         now: Instant,
@@ -292,8 +305,8 @@ impl CommandQueue {
         self.queue.lock().lanes.take_paced(now, &self.speed, is_state_backlogged)
     }
 
-    /// Charges the tenant for the actual work of a command instead of the estimate. `work` is
-    /// `None` if the command was not applied.
+    /// Corrects the work that was counted against a tenant's rate limit for a command: replaces the
+    /// estimate with the actual `work`. `work` is `None` if the command was not applied.
     pub(crate) fn settle(&self, ticket: &WorkTicket, work: Option<Work>) {
         self.queue.lock().lanes.pacer.settle(ticket, work, Instant::now());
     }
@@ -356,7 +369,8 @@ impl CommandQueue {
     pub(crate) fn close(&self) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         queue.is_closed = true;
-        // Drain the groups first, so that `drain_where` requeues none of their rotations.
+        // Remove the waiting duplicates of rotations first. Otherwise `drain_where` would queue a
+        // duplicate in place of each rotation that it removes.
         let mut removed: Vec<PendingCommand> =
             queue.groups.drain().flat_map(|(_, group)| group).collect();
         queue.grouped_count = 0;
@@ -387,7 +401,8 @@ impl Queue {
             self.lanes.len + self.grouped_count >= QUEUE_COMMANDS_MAX * factor
                 || self.lanes.bytes + self.grouped_bytes >= bytes_max * factor
         };
-        // A duplicate rotation joins no lane, so it has no fair share.
+        // A full queue still admits a caller that uses less than its fair share. This exception
+        // doesn't cover duplicate rotations, because they wait outside the per-caller queues.
         let is_below_share = || {
             !rotation_key.is_some_and(|key| self.groups.contains_key(key))
                 && self.lanes.is_below_fair_share(
@@ -445,7 +460,8 @@ impl Queue {
             self.push_back(pending);
         }
 
-        // If a group has lost its first rotation, queue the next duplicate in its place.
+        // If duplicates were waiting for a rotation that has now been removed, queue the first
+        // duplicate in place of that rotation.
         for key in orphaned_keys {
             let mut orphans = self.groups.remove(&key).unwrap_or_default();
             if orphans.is_empty() {
@@ -542,7 +558,8 @@ mod tests {
     async fn revocation_flood_does_not_delay_or_shed_other_tenants_revocations() {
         let queue = CommandQueue::default();
         let replies = Arc::<RecordingSink>::default();
-        // Each command's tag is its tenant's `count`, so the quiet tenant's revocation has tag 1.
+        // The tenant "loud" floods the queue, and "quiet" then sends one revocation. Commands are
+        // tagged with `count`, so tag 1 identifies the revocation of "quiet".
         for (tenant_name, count) in [("loud", OVERCOMMIT_FACTOR * QUEUE_COMMANDS_MAX), ("quiet", 1)]
         {
             replies.0.lock().clear();
@@ -599,7 +616,8 @@ mod tests {
         assert_eq!(tags(&queue.take_paced(now, || false).0), [8, 7]);
         assert!(queue.take_paced(now, || false).0.is_empty());
 
-        // A second later the debt is repaid, but a backlogged state still blocks costly commands.
+        // A second later, the tenant "loud" is within its rate limit again. Its costly commands
+        // must still wait as long as the state is short of memory.
         let later = now + Duration::from_secs(1);
         queue.push(pending_command(rotation("quiet", 6), 6, LONG_TIMEOUT), true);
         assert_eq!(tags(&queue.take_paced(later, || true).0), [6], "the state is backlogged");
@@ -623,7 +641,8 @@ mod tests {
             queue.take_paced(Instant::now(), || false).0
         };
 
-        // The second command has to wait until the work of the first is settled.
+        // The second command must stay queued until `settle` reports the actual work of the first
+        // command.
         let first = push_and_take(1).await;
         assert_eq!((tags(&first), tags(&push_and_take(2).await)), (vec![1], vec![]));
         queue.settle(&WorkTicket::new(&first[0]), Some(Work::NONE));
@@ -646,7 +665,8 @@ mod tests {
             queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
 
-        // Each cheap command halves the estimate, so the batches grow quickly.
+        // Each command that turns out to be cheap halves the estimated cost of the next commands,
+        // so the batches grow quickly.
         let mut rounds = 0;
         while queue.backlog().0 > 0 {
             for taken in queue.take_paced(Instant::now(), || false).0 {
@@ -673,7 +693,7 @@ mod tests {
             .for_each(|_| queue.push(pending_command(revocation("loud"), 0, LONG_TIMEOUT), true));
         assert_eq!(queue.take_paced(Instant::now(), || false).0.len(), limits::BATCH_COMMANDS_MAX);
 
-        // A second tenant makes the cluster shared.
+        // Once a second tenant is active, the queue must form smaller batches.
         queue.push(pending_command(rotation("quiet", 1), 1, LONG_TIMEOUT), true);
         let batch = tags(&queue.take_paced(Instant::now(), || false).0);
         assert!(batch.len() <= queue.speed.shared_batch_commands(), "{}", batch.len());
@@ -804,7 +824,8 @@ mod tests {
         }
 
         let commands_that_fit = QUEUE_BYTES_MAX as u64 / limits::SEAL_BYTES_MAX as u64;
-        // The second round shows that taking a group frees its bytes.
+        // Fill the queue twice, to show that removing the duplicates of a rotation frees their
+        // share of the byte limit.
         for round in 0..2 {
             for tag in 0..=commands_that_fit {
                 let mut next = pending_command(large.clone(), tag, LONG_TIMEOUT);

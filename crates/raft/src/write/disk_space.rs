@@ -31,8 +31,8 @@ use crate::types::trouble::{Trouble, TroubleKind};
 const DISK_FULL_CONFIRM_DELAY: Duration = Duration::from_secs(2);
 /// Minimum interval between log messages about a disk that repeatedly fills up.
 const DISK_FULL_LOG_INTERVAL: Duration = Duration::from_secs(600);
-/// Free space is low if it is less than twice the next base file plus this many segments of the
-/// log.
+/// The number of log segments for which a disk should have room, in addition to twice the size of
+/// the next base file. With less free space, the node reports that its disk is low.
 const HEADROOM_SEGMENTS: u64 = 4;
 
 /// Since when this node's disk has been full, and when that was last logged.
@@ -40,7 +40,8 @@ const HEADROOM_SEGMENTS: u64 = 4;
 pub(crate) struct DiskFullPeriod {
     since: Option<Instant>,
     logged_at: Option<Instant>,
-    /// Whether the full disk has been logged, and its recovery has not.
+    /// True from when the node logs that its disk is full until it logs that space is available
+    /// again.
     is_logged: bool,
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct DiskSpace {
     log_full: watch::Sender<bool>,
     /// Free bytes on this node's disk at the last check; `u64::MAX` if unknown.
     free_bytes: AtomicU64,
-    /// Whether this node's disk is full, even after the log was purged.
+    /// Whether this node's disk is full, and purging old log entries has not freed enough space.
     full: AtomicBool,
     /// The id of a voter whose full disk prevents a quorum for writes, or 0 if there is none.
     blocking_voter: AtomicU64,
@@ -76,7 +77,8 @@ impl DiskSpace {
         Some(self.free_bytes.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
     }
 
-    /// Whether this node's disk is full, even after the log was purged.
+    /// Returns whether this node's disk is full, and purging old log entries has not freed enough
+    /// space.
     pub(crate) fn is_full(&self) -> bool {
         self.full.load(Ordering::Acquire)
     }
@@ -185,8 +187,9 @@ impl DiskSpace {
     }
 }
 
-/// Returns a voter with a full disk if full disks are what prevents a quorum. Returns `None` if a
-/// majority has space, or if no majority has reported at all.
+/// If too many voters have a full disk for a majority to accept writes, returns one of those
+/// voters. Returns `None` if a majority has space, or if fewer than a majority have reported on
+/// their disks.
 fn find_blocking_voter(
     config: &BTreeSet<NodeId>,
     reports: &BTreeMap<NodeId, bool>,

@@ -29,7 +29,8 @@ use crate::types::errors::ProposeError;
 use crate::types::reply_sink::{CommandLocation, ReplySink};
 use crate::types::{Member, NodeId};
 
-/// A stream that accepts no data for this long is abandoned.
+/// Timeout for sending commands to the leader. When it expires, the follower abandons its
+/// forwarding stream.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest encoded command that is accepted from a peer.
 const COMMAND_BYTES_MAX: usize = 1024 * 1024;
@@ -53,9 +54,9 @@ struct PendingForwards {
 }
 
 impl PendingForwards {
-    /// Delivers a reply that this node has computed, without waiting for the leader's reply. Does
-    /// nothing for a revocation that must wait for local checks, because the leader does that
-    /// waiting.
+    /// Delivers a reply that this follower has computed itself, without waiting for the leader's
+    /// reply. Does nothing for a revocation that may only be acknowledged once all members have
+    /// applied it. The leader waits for the members, so the leader's reply is used then.
     fn reply_early(&self, tag: u64, reply: Reply) {
         let Some(writes) = self.writes.upgrade() else { return };
         let can_reply_early = |queued: &PendingCommand| {
@@ -115,8 +116,9 @@ impl LeaderLink {
         match tokio::time::timeout(SEND_TIMEOUT, self.stream.send(commands)).await {
             Ok(Ok(())) => true,
             Ok(Err(_)) => {
-                // No command of this batch was sent, so requeue them. If the stream was closed
-                // meanwhile, `on_closed` has already removed and handled them.
+                // No command of this batch was sent, so requeue the commands. Some may no longer be
+                // pending: if the stream was closed meanwhile, `on_closed` has already retried or
+                // failed them.
                 let unsent: Vec<PendingCommand> = {
                     let mut sent = self.forwards.pending.lock();
                     (first_tag..first_tag + count).filter_map(|tag| sent.remove(&tag)).collect()
@@ -126,7 +128,8 @@ impl LeaderLink {
                 }
                 false
             }
-            // After a timeout, the commands are in doubt. Dropping the link handles them.
+            // After a timeout, it is unknown whether the leader has received the commands. They are
+            // retried or failed when this `LeaderLink` is dropped.
             Err(_) => false,
         }
     }
@@ -135,7 +138,8 @@ impl LeaderLink {
 impl Drop for LeaderLink {
     /// Retries or fails the outstanding commands, for example after a leader change or at shutdown.
     fn drop(&mut self) {
-        // `true`: the commands may have reached the leader.
+        // Pass `true`, because the outstanding commands may have reached the leader, so their
+        // outcome is unknown.
         self.forwards.on_closed(true);
     }
 }
@@ -149,8 +153,8 @@ impl ForwardSink for PendingForwards {
             assert_eq!(local_reply, *reply, "the leader's reply differs from this node's");
         }
 
-        // The command is gone if its deadline has passed, or if this node has computed the reply
-        // itself.
+        // Ignore the leader's reply if the command is no longer pending. That happens if its
+        // deadline has passed, or if this node has already computed the reply itself.
         let Some(pending) = self.pending.lock().remove(&tag) else { return };
         let Some(writes) = self.writes.upgrade() else { return };
 

@@ -24,56 +24,62 @@ use tokio::time::Instant;
 use super::command_queue::{PendingCommand, is_urgent};
 use crate::time::work::WORK_PER_SECOND;
 
-/// Burst allowance: an idle tenant accumulates credit for at most this much time.
+/// After being idle, a tenant may do a burst of costly work without being throttled: as much as its
+/// rate limit allows in this time.
 const BURST_ALLOWANCE: Duration = Duration::from_millis(50);
-/// How long the cost of a caller's operation is remembered.
+/// How long the measured cost of a command is used as the estimate for later commands with the same
+/// caller and operation.
 const COST_ESTIMATE_TTL: Duration = Duration::from_secs(10);
 
-/// Longest time for which a costly batch in flight blocks its tenant's next one. The limit is
-/// needed because a proposed batch may never be applied.
+/// After a very costly command, a tenant's next costly batch must wait until its previous batch is
+/// applied. This timeout ends the wait, because a proposed batch may never be applied.
 const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a tenant counts as active after its last request.
 const TENANT_ACTIVITY_WINDOW: Duration = Duration::from_secs(600);
 
-/// Work that a tenant has done in excess of its rate limit. The debt drains over time.
+/// The work that a tenant has caused in excess of its rate limit. This debt shrinks as time passes,
+/// and the tenant's costly requests wait until it is zero.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WorkDebt {
-    /// The time at which the debt will have drained to zero.
+    /// The time at which the tenant will be within its rate limit again.
     paid_at: Option<Instant>,
 }
 
 fn repayment_time(work: Work) -> Duration {
     let nanos = u128::from(work.0) * 1_000_000_000 / u128::from(WORK_PER_SECOND.0);
-    // Cap the time, because at older levels a command's work has no limit.
+    // Limit how long one command can throttle its tenant. In a cluster at an older level, commands
+    // have no work budget, so the computed time could be arbitrarily long.
     Duration::from_nanos_u128(nanos).min(COST_ESTIMATE_TTL)
 }
 
 impl WorkDebt {
-    /// Adds work to the debt.
+    /// Counts `work` against the tenant's rate limit.
     pub fn add(&mut self, work: Work, now: Instant) {
         self.add_time(repayment_time(work), now);
     }
 
-    /// Adds a debt that takes `time` to repay.
+    /// Charges the tenant for as much work as its rate limit allows in `time`.
     pub fn add_time(&mut self, time: Duration, now: Instant) {
         let earliest = now.checked_sub(BURST_ALLOWANCE).unwrap_or(now);
         self.paid_at = Some(self.paid_at.map_or(earliest, |at| at.max(earliest)) + time);
     }
 
-    /// Refunds work that was charged in advance.
+    /// Takes back estimated `work` that was counted against the tenant's rate limit in advance.
     fn refund(&mut self, work: Work) {
         self.paid_at = self.paid_at.and_then(|at| at.checked_sub(repayment_time(work)));
     }
 
-    /// Returns when the debt will be repaid, or `None` if there is no debt.
+    /// Returns when the tenant will be within its rate limit again, or `None` if it is within the
+    /// limit at `now`.
     #[must_use]
     pub fn paid_at(&self, now: Instant) -> Option<Instant> {
         self.paid_at.filter(|at| *at > now)
     }
 }
 
-/// Tracks the two most recently active tenants, to detect whether the cluster is shared.
+/// Tracks the two most recently active tenants, to detect whether more than one tenant is using the
+/// cluster.
 #[derive(Debug, Default)]
 pub struct RecentTenants {
     last: Option<(TenantId, Instant)>,
@@ -104,13 +110,14 @@ impl RecentTenants {
     }
 }
 
-/// The key of a debt: a tenant, and whether the debt is for revocations. Revocations have a
-/// separate debt, so other commands can't delay them.
+/// Identifies a [`WorkDebt`]: the tenant, and whether the work is for revocations. A tenant's
+/// revocations are rate-limited separately, so that its other commands can't delay them.
 type Debtor = (TenantId, bool);
 /// The key of a cost estimate: a tenant, one of its callers, and the name of an operation.
 type CostKey = (TenantId, u64, &'static str);
 
-/// Accounting data of a proposed command. It is retained even if the caller stops waiting.
+/// The data needed to count a proposed command's actual work against its tenant's rate limit once
+/// the command is applied. It is kept even if the caller stops waiting.
 pub(crate) struct WorkTicket {
     command: Arc<Command>,
     caller: u64,
@@ -123,7 +130,8 @@ impl WorkTicket {
         Self { command, caller: pending.caller, prepaid_work: pending.prepaid_work }
     }
 
-    /// Whether the command was expected to be costly.
+    /// Returns whether the command was expected to be costly, so that its tenant was charged for
+    /// the estimated work in advance.
     pub(crate) fn is_prepaid(&self) -> bool {
         self.prepaid_work > Work::NONE
     }
@@ -134,12 +142,14 @@ impl WorkTicket {
 /// then never wait behind two of its heavy batches in a row.
 struct HeavyDebtor {
     last_heavy_at: Instant,
-    /// When the batch in flight was dequeued; `None` once it is applied.
+    /// When the tenant's current batch of costly commands was taken from the queue. `None` once
+    /// that batch has been applied.
     in_flight_since: Option<Instant>,
 }
 
-/// Tracks each tenant's debt and the recent cost of its callers' operations. Internal commands have
-/// no tenant, and pace themselves.
+/// Rate-limits costly commands by tenant. Tracks how far each tenant has exceeded its limit, and
+/// what each caller's operations have recently cost. The node's internal commands have no tenant,
+/// and are limited by the tasks that submit them.
 #[derive(Default)]
 pub(crate) struct Pacer {
     debts: BTreeMap<Debtor, WorkDebt>,
@@ -181,13 +191,15 @@ impl Pacer {
         self.tenants.has_multiple(now)
     }
 
-    /// Returns the debt to charge for a command, or `None` unless several tenants are active.
+    /// Returns the [`WorkDebt`] to which a command's work is added. Returns `None` unless several
+    /// tenants are active, because a sole tenant is not rate-limited.
     fn debt_mut(&mut self, command: &Command, now: Instant) -> Option<&mut WorkDebt> {
         let debtor = debtor(command).filter(|_| self.is_shared(now))?;
         Some(self.debts.entry(debtor).or_default())
     }
 
-    /// Returns the estimated work of a costly command, or `None` for an ordinary command.
+    /// Estimates a command's work from its size and from similar recent commands. Returns `None` if
+    /// the command is too cheap to be rate-limited, or if no tenant is charged for it.
     pub(crate) fn estimate(&self, pending: &PendingCommand) -> Option<Work> {
         let mut work = Work::written(pending.bytes);
         if !self.costs.is_empty()
@@ -199,8 +211,9 @@ impl Pacer {
         (work > Work::ORDINARY && charged_tenant(&pending.command).is_some()).then_some(work)
     }
 
-    /// Whether a costly command must wait. It must if its tenant is in debt, or if the tenant
-    /// recently ran a heavy command and still has a costly batch in flight.
+    /// Returns whether a costly command must stay queued. That is the case if its tenant has
+    /// exceeded its rate limit for work. It is also the case if the tenant recently ran a [very
+    /// costly](Work::HEAVY) command, and still has a batch of costly commands in flight.
     pub(crate) fn is_throttled(&self, pending: &PendingCommand, now: Instant) -> bool {
         let Some(debtor) = debtor(&pending.command) else { return false };
         let in_flight_since =
@@ -210,8 +223,8 @@ impl Pacer {
             || self.debts.get(&debtor).is_some_and(|debt| debt.paid_at(now).is_some())
     }
 
-    /// Charges the tenant in advance for the estimated work of a command that is about to be
-    /// proposed.
+    /// Counts a command's estimated work against its tenant's rate limit, just before the command
+    /// is proposed. [`Self::settle`] later replaces the estimate with the actual work.
     pub(crate) fn prepay(&mut self, pending: &mut PendingCommand, now: Instant) {
         pending.prepaid_work = self.estimate(pending).unwrap_or_default();
         if let Some(debt) = self.debt_mut(&pending.command, now) {
@@ -224,8 +237,9 @@ impl Pacer {
         }
     }
 
-    /// Refunds a command's estimated work, charges its actual `work`, and updates the estimate for
-    /// similar commands. `work` is `None` if the command was not applied.
+    /// Counts a command's actual `work` against its tenant's rate limit, in place of the estimate
+    /// that was counted in advance. Also updates the estimate for similar commands. `work` is
+    /// `None` if the command was not applied.
     pub(crate) fn settle(&mut self, ticket: &WorkTicket, work: Option<Work>, now: Instant) {
         let WorkTicket { command, caller, prepaid_work } = ticket;
         if let Some(debt) = self.debt_mut(command, now) {
@@ -243,7 +257,8 @@ impl Pacer {
         }
 
         let (Some(work), Some(key)) = (work, cost_key(command, *caller)) else { return };
-        // The estimate rises at once, and falls by half with each cheaper command.
+        // Update the cost estimate for this caller and operation. A more costly command raises the
+        // estimate at once, whereas a cheaper command lowers it by at most half.
         let previous_cost =
             self.costs.remove(&key).map_or(Work::NONE, |(previous_cost, _)| previous_cost);
         let cost = work.max(Work(previous_cost.0 / 2));
@@ -286,7 +301,8 @@ mod tests {
         let elapsed = Duration::from_millis(100);
         assert_eq!(timed_work(Work::COMMAND, Duration::ZERO), Work::COMMAND);
 
-        // Costly work may use a sixth of a thread's time, and heavy work a sixteenth.
+        // A tenant may use a sixth of a thread's time, so it is throttled for 6 times the running
+        // time. For work above `Work::HEAVY`, the factor is 16.
         let paid_after = repayment_time(timed_work(Work::ORDINARY, elapsed));
         assert!(paid_after.abs_diff(6 * elapsed) < Duration::from_micros(1), "{paid_after:?}");
 

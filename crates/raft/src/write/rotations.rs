@@ -26,11 +26,12 @@ use crate::read::ConfirmedRound;
 use crate::time::stalls::SOCKET_DRAIN_WINDOW;
 use crate::types::errors::ProposeError;
 
-/// How often deadlines are checked while rotations wait for a confirmed read.
+/// Interval at which the rotations that wait for a read index are checked for expired deadlines.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Writes {
-    /// Queues rotations to be decided by a confirmed read.
+    /// Queues rotations to be evaluated against this node's state, once the node has applied a
+    /// newly confirmed read index.
     pub(super) fn queue_for_read(&self, rotations: impl IntoIterator<Item = PendingCommand>) {
         self.pending_rotations.lock().extend(rotations);
         self.rotation_notify.notify_one();
@@ -118,14 +119,17 @@ impl Writes {
                 self.decide_reuse(pending, stall_delay, timestamp);
             }
             Ok(_) if stall_delay.0 > 0 => self.enqueue(pending),
-            // The rotation changes the state, so it must be proposed. `false`: it doesn't wait for
-            // an identical rotation, because its duplicates went through the same check.
+            // The rotation changes the state, so it must be proposed. Pass `false` so that it
+            // doesn't wait for an identical pending rotation: any duplicates have been evaluated
+            // here, too.
             Ok(_) => self.queue.push(pending, false),
             Err(error) => self.fail_read(pending, &error),
         }
     }
 
-    /// Queues an apparent reuse only if it is still a reuse after allowing for the stall delay.
+    /// Handles a rotation that looks like token reuse, but may have waited for `stall_delay` while
+    /// this process was stalled. Queues the rotation if it would have been reuse even without that
+    /// delay. Otherwise fails it with an error that the caller can retry.
     fn decide_reuse(&self, pending: PendingCommand, stall_delay: DurationMs, now: UnixMs) {
         let mut aged_command = Command::clone(&pending.command);
         aged_command.add_age(stall_delay);

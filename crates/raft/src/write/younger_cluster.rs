@@ -25,16 +25,17 @@ impl Writes {
         self.login_refusal_reason.lock().take().is_some()
     }
 
-    /// Applies the restrictions that hold while an older cluster exists. Refuses a login and
-    /// returns `None`. Otherwise returns the sink for the command's reply, which for a logout turns
-    /// the reply into an error.
+    /// Restricts a command if an older cluster exists at this cluster's addresses. If the command
+    /// is a login, fails it and returns `None`. For any other command, returns the sink for its
+    /// reply. The sink for a logout replaces the reply with an error.
     pub(super) fn check_older_cluster(
         &self,
         command: &Command,
         tag: u64,
         sink: Arc<dyn ReplySink>,
     ) -> Option<Arc<dyn ReplySink>> {
-        // Rotations are the most frequent commands and are never restricted, so they skip the lock.
+        // Rotations are allowed even if an older cluster exists. They are the most frequent
+        // commands, so return before locking `login_refusal_reason`.
         if matches!(command.operation, Operation::Rotate(_)) {
             return Some(sink);
         }

@@ -130,7 +130,8 @@ async fn log_is_retained_for_briefly_stopped_follower() {
         cluster.nodes[leader].status().members.iter().filter_map(|m| m.health.lag_entries).max();
     assert!(max_lag.unwrap() > 0);
 
-    // A new base file would normally let the leader purge its log.
+    // Write a new base file. The leader would normally purge its log now, but it must keep the
+    // entries that the stopped follower lacks.
     cluster.nodes[leader].rebase().await.unwrap();
     cluster.restart(stopped).await;
     let view = read(&cluster.nodes[stopped], &family, Consistency::Linearizable).await.unwrap();
@@ -168,7 +169,8 @@ async fn data_survives_full_cluster_restart() {
     cluster.stop().await;
 }
 
-/// Starts a node that must fail its ownership check, and returns the full error chain.
+/// Starts a node whose log or state is missing or belongs to another node. Expects the start to
+/// fail, and returns the error with all its causes.
 async fn startup_error(slot: &NodeSlot, join: &[String]) -> String {
     let deadline = test_deadline();
     let error = loop {

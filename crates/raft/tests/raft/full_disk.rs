@@ -160,7 +160,8 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
     cluster.fill_disk(0);
     assert_eq!(write_until_full(&cluster.nodes[0]).await, cluster.nodes[0].id());
 
-    // The first round runs before a restart, and the second one after it.
+    // The loop runs twice and restarts the node in between, so the checks cover a node that starts
+    // on a full disk, too.
     for other in &others {
         let node = &cluster.nodes[0];
         assert!(read(node, &family, Consistency::Linearizable).await.is_ok());
@@ -258,7 +259,7 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
     assert!(read_result.is_err(), "the follower can't catch up while its disk is full");
     assert_eq!(cluster.nodes[stopped].status().health, Health::Serving);
 
-    // The leader serves the reads that the lagging follower can't.
+    // The lagging follower can't serve reads itself, so it relays them to the leader.
     let deadline = test_deadline();
     while !cluster.nodes[stopped].lags() {
         poll_delay(deadline).await;

@@ -210,7 +210,8 @@ async fn lease_requested_during_leader_stall_lasts_its_full_ttl() {
     first.await.unwrap();
     expect_granted(&lease.await.unwrap());
 
-    // A second holder waits for the lock. Its grant shows when the first lease expired.
+    // A second caller waits for the lock. The time at which it acquires the lock shows when the
+    // first caller's lease expired.
     let queued = propose_ok(&node, acquire("b", HOUR, DurationMs(600_000))).await;
     let (wait_position, _) = next_settlement(&mut notices).await;
     assert_eq!(wait_position, queued.position);
@@ -291,7 +292,8 @@ async fn every_node_reports_expiry_of_leases_and_waits() {
     let short_wait = propose_ok(node, acquire("c", HOUR, DurationMs(50))).await;
     assert!(matches!(queued.outcome, Ok(Done::Queued { .. })), "{queued:?}");
 
-    // The lease and the wait must expire without any further request.
+    // Without any further request, the wait of "c" for the lock must time out, and the lease of "a"
+    // must expire.
     for (index, notices) in receivers.iter_mut().enumerate() {
         let (wait_position, reply) = next_settlement(notices).await;
         assert_eq!(
@@ -305,7 +307,8 @@ async fn every_node_reports_expiry_of_leases_and_waits() {
         let fence = expect_granted(&reply);
         assert!(fence.0 > queued.position.0, "the fence must exceed the request's position");
 
-        // By the time a node sends the notice, the grant must be visible in its state.
+        // By the time a node reports that the waiter has acquired the lock, the node's state must
+        // show the new holder.
         let lock = LockName::new("l").unwrap();
         let view =
             cluster.nodes[index].query(|view, meta| read::lock(view, meta, &tenant(), &lock));

@@ -68,7 +68,7 @@ async fn level_rises_once_all_members_support_it_and_persists() {
         poll_delay(test_deadline()).await;
     }
 
-    // A learner limits the level just as a voter does.
+    // A learner of an older release keeps the cluster's level from rising, just as a voter does.
     let (slot, startup) = start_empty_node(1).await;
     add_learner(&cluster, &slot).await.unwrap();
     let learner = startup.await.unwrap();

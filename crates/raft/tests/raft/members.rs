@@ -120,7 +120,8 @@ async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() 
     assert!(message.contains(&format!("node {} does not answer", stopped.id())), "{message}");
     assert!(message.contains(&format!("jeton cluster remove {}", stopped.id())), "{message}");
 
-    // Nothing was written: the cluster still works, and tolerates the same failures as before.
+    // The refused membership change was not written to the log. So the cluster still works, and
+    // tolerates the same failures as before.
     propose_with_retry(leader, family.rotate().0).await;
     assert_eq!(voter_count(&cluster).await, 3);
 
@@ -173,8 +174,8 @@ async fn new_leader_completes_interrupted_membership_change() {
         poll_delay(deadline).await;
     }
 
-    // Isolate the leader before it can end joint consensus, which takes at least one more round
-    // trip.
+    // Disconnect the leader while the cluster is still in joint consensus. There is time for that,
+    // because the leader needs at least one more round trip to complete the change.
     let leader_addr = cluster.slots[leader_index].addr.as_str();
     let links = others.iter().map(|other| cluster.slots[*other].addr.as_str());
     network.block(links.flat_map(|other| [(leader_addr, other), (other, leader_addr)]));
@@ -299,7 +300,8 @@ async fn promotion_lost_in_failover_is_retried() {
     let is_promoted =
         |members: &[MemberStatus]| members.iter().filter(|member| member.voter).count() == 4;
     let (cluster, _slot, node) = add_with_lost_leader(is_promoted).await;
-    // The new node may still have the lost promotion in its log, so check the leader first.
+    // The new node may already consider itself a voter, because of the old leader's uncommitted
+    // entry in its log. So first wait until the new leader lists the node as a voter.
     let leader = cluster.nodes[cluster.leader().await].clone();
     let deadline = test_deadline();
     while !is_promoted(&leader.status().members) {

@@ -29,7 +29,8 @@ async fn all_members_persist_detection_of_older_cluster() {
         }
     }
 
-    // The record survives restarts, even without the older cluster and the member that detected it.
+    // Restarted members still know of the older cluster, even though that cluster and the member
+    // that detected it are both stopped.
     older.shutdown().await;
     duplicate.nodes[0].shutdown().await;
     for index in [1, 2] {

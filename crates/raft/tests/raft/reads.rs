@@ -163,8 +163,8 @@ async fn each_waiting_rotation_times_out_at_its_own_deadline() {
     let short_requests = async {
         let short_timeout = Duration::from_millis(200);
         rotate("first short", short_timeout).await;
-        // The first short request has timed out, so a read is being confirmed. The next request
-        // queues behind that read.
+        // The first request has timed out, but the node is still trying to obtain a read index. The
+        // second request has to queue behind that attempt.
         rotate("second short", short_timeout).await;
     };
 

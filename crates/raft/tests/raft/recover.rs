@@ -178,7 +178,7 @@ async fn younger_cluster_restricts_logins_and_logouts_until_operator_accepts_it(
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_with_cutoff_revokes_existing_logins() {
     let (_cluster, family, source) = crashed_cluster().await;
-    // `true` revokes all logins.
+    // With `true`, the recovery also revokes all existing logins.
     let (_slot, _, node) = recover_and_start(&source, true).await;
     let reply = propose_with_retry(&node, family.rotate().0).await;
     assert!(matches!(reply.outcome, Err(Refusal::Revoked(_))), "{reply:?}");

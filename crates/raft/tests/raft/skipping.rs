@@ -254,8 +254,9 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
     let feed_rows = inspection.count_rows().unwrap().kinds["feed"].rows;
     assert_eq!(feed_rows, 2, "only the first revocation and the second erasure add rows");
 
-    // The leader has stored the first id, so it only needs the second. The member that was down
-    // skips both commands without any setting.
+    // The leader has already stored the first command's id, so its `skip_commands` only needs the
+    // second id. The member that was down needs no setting, because it receives the entries with
+    // both commands already replaced by no-ops.
     restart(&mut cluster, leader, panicking_sink(), &[second]).await.unwrap();
     restart(&mut cluster, follower, panicking_sink(), &[first, second]).await.unwrap();
     restart(&mut cluster, down, panicking_sink(), &[]).await.unwrap();
@@ -276,7 +277,8 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
     assert_eq!(positions.collect::<Vec<_>>(), actual_positions);
     assert_equal_digests(&cluster.nodes, actual_positions[1]).await;
 
-    // This member has already skipped both commands, so it accepts the setting afterwards.
+    // The member that was down has applied no-ops in place of both commands. So it still starts if
+    // `skip_commands` lists them later.
     restart(&mut cluster, down, panicking_sink(), &[first, second]).await.unwrap();
     cluster.stop().await;
 }
@@ -299,7 +301,8 @@ async fn member_that_applied_skipped_command_is_fenced() {
     }
     let alice_family = create_tenant_and_family(&survivor).await;
 
-    // The survivor applies the erasure. The other nodes panic once they know that it is committed.
+    // Only the node `survivor` can apply the erasure. The other nodes panic as soon as they learn
+    // that the erasure is committed.
     let guard = fault.0.write();
     commit(&survivor, vec![erasure()]).await;
     let read_family = |view: &jeton_storage::state::View<'_>, meta: &jeton_core::machine::Meta| {
@@ -323,7 +326,8 @@ async fn member_that_applied_skipped_command_is_fenced() {
         restart(&mut cluster, index, panicking_sink(), &[id]).await.unwrap();
     }
 
-    // The survivor's state now differs from that of the majority.
+    // This node has applied the erasure that the other two nodes have skipped. Its state differs
+    // from the majority's, so it must stop serving.
     restart(&mut cluster, SURVIVOR, None, &[]).await.unwrap();
     let deadline = test_deadline();
     while !matches!(cluster.nodes[SURVIVOR].status().health, Health::Fenced(_)) {

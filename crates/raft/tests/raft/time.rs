@@ -136,7 +136,8 @@ async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Fami
         cluster.restart_with_seams(index, seams).await;
     }
 
-    // The first entry after the restart reveals the jump.
+    // Wait until every node reports the clock jump, which it detects when it applies the first
+    // entry after the restart.
     let deadline = test_deadline();
     while cluster.nodes.iter().any(|node| node.status().clock_jump.0 < offset_ms.unsigned_abs() / 2)
     {
@@ -257,7 +258,8 @@ async fn resume_command_delayed_by_stall_is_declined() {
         assert!(matches!(declined, Err(ProposeError::NotProposed { .. })), "{declined:?}");
     }
 
-    // This follower did not stall, but its command may have waited at the leader.
+    // This follower did not stall. Its command must still fail, because the command may have waited
+    // in a socket during the leader's stall.
     let follower = (leader + 2) % 3;
     let declined = send(follower, Duration::from_millis(200)).await;
     assert!(matches!(declined, Err(ProposeError::DeadlineExceeded { .. })), "{declined:?}");

@@ -214,7 +214,8 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     };
     assert!(reason.contains("this node is registered as node0.example"), "{reason}");
 
-    // The name can change while TLS is only preferred.
+    // A node may change its certificate's name while the TLS mode is `Prefer` rather than
+    // `Require`.
     for index in 0..3 {
         let name =
             if index == 0 { "other.example".to_owned() } else { format!("node{index}.example") };

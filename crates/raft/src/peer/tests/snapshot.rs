@@ -136,7 +136,7 @@ async fn interrupted_transfer_keeps_received_data() {
         sender.send(step(Step::Chunk(pb::SnapshotChunk { offset, data }))).await.unwrap();
     }
 
-    // Wait until the receiver has acknowledged them, and then disconnect.
+    // Wait until the receiver has acknowledged all four chunks, and then disconnect.
     let request = peers.request_to(ReceiverStream::new(body), SERVER);
     let mut responses = client.snapshot(request).await.unwrap().into_inner();
     let mut received = Vec::new();
@@ -182,7 +182,8 @@ async fn snapshot_exceeding_free_space_is_refused_and_partial_file_removed() {
     assert!(fixture.raft.installed.lock().first().unwrap().1 == content);
 }
 
-/// After a failed fsync, a second fsync would falsely report success.
+/// The file can't be kept for a retry: after a failed fsync, a second fsync would report success
+/// even though data may be lost.
 #[tokio::test]
 async fn failed_fsync_discards_partial_file() {
     let fixture = TestServer::running(0).await;

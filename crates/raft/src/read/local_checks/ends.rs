@@ -23,8 +23,8 @@ use super::{LOCAL_CHECK_WINDOW, LocalChecks};
 /// [`LOCAL_CHECK_WINDOW`] to allow for clock drift: if a member's clock runs 5 % slow, its window
 /// lasts 1.053 s.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_100);
-/// The delay between two queries to the members grows by this much for each query that is still in
-/// flight. This limits the load on an unresponsive member.
+/// Extra delay before the members are asked again whether they have applied a revocation. It is
+/// added once for each query that is still in flight, to limit the load on an unresponsive member.
 const QUERY_BACKOFF_STEP: Duration = Duration::from_millis(2);
 
 fn propagation_timeout() -> Duration {
@@ -37,8 +37,9 @@ fn advance_position(known: &watch::Sender<Position>, to: Position) {
 }
 
 impl LocalChecks {
-    /// Returns the position that all local checks must see before `reply` may be sent, or `None` if
-    /// there is nothing to [wait](Self::wait) for. The reply must come from this node's own state.
+    /// Returns the position that must be visible on all nodes before `reply` is sent, so that no
+    /// node's local check accepts a token that `operation` has revoked. Returns `None` if there is
+    /// no need to [wait](Self::wait). This node must have computed `reply` from its own state.
     pub(crate) fn position_awaited_by(
         &self,
         operation: &Operation,
@@ -47,17 +48,21 @@ impl LocalChecks {
         self.position_to_await(|is_local| invalidation_position(operation, reply, is_local))
     }
 
-    /// Waits until all local checks see `position`. Call this before reporting that there was
-    /// nothing left to revoke.
+    /// Waits until no node can check a token against a state older than `position`. Call this
+    /// before reporting that there was nothing left to revoke, because an earlier revocation may
+    /// not have reached all nodes yet.
     pub async fn wait_for_revocation(&self, position: Position) {
         if let Some(position) = self.position_to_await(|_| Some(position)) {
             self.wait(position).await;
         }
     }
 
-    /// Returns the position that a revocation must wait for, if any. `revocation_position` receives
-    /// a predicate that selects the record kinds that are checked locally. It returns the
-    /// revocation's position if local checks are affected.
+    /// Returns the position that all members must apply before a revocation is acknowledged, or
+    /// `None` if no wait is needed.
+    ///
+    /// The closure `revocation_position` must return the revocation's position if the revocation
+    /// affects anything that nodes check locally. Its argument reports whether a given record kind
+    /// is checked locally.
     fn position_to_await(
         &self,
         revocation_position: impl Fn(&dyn Fn(&RecordKind) -> bool) -> Option<Position>,
@@ -69,8 +74,9 @@ impl LocalChecks {
             .then(|| revocation_position(&|kind| setting.covers(Some(kind))))
             .flatten();
 
-        // If the setting has just changed, other nodes may still use the earlier setting, which may
-        // cover any kind. So wait until they have applied the change.
+        // If the setting for local checks has just changed, other nodes may still use the earlier
+        // setting, under which any record kind may be checked locally. So wait until those nodes
+        // have applied the new setting.
         let has_just_changed =
             checks.changed_at.is_some_and(|at| at.elapsed() < propagation_timeout())
                 && !Fault::ForgottenSetting.is_planted();
@@ -82,18 +88,20 @@ impl LocalChecks {
             .filter(|position| *position > *self.visible_position.borrow())
     }
 
-    /// Waits until the local checks of all nodes see `position`, which this node has applied.
+    /// Waits until no node can check a token against a state older than `position`. This node must
+    /// already have applied `position`.
     pub(crate) async fn wait(&self, position: Position) {
         advance_position(&self.awaited_position, position);
         let mut visible = self.visible_position.subscribe();
-        // A timeout is as good as a confirmation: by then, no node serves checks based on a read
-        // index from before the revocation.
+        // It is safe to continue after the timeout, too. By then, a node that has not applied the
+        // revocation has stopped checking tokens locally, because its read index is too old.
         let _ = timeout(propagation_timeout(), visible.wait_for(|known| *known >= position)).await;
     }
 
-    /// Asks the members whether they have applied the awaited position, on behalf of all waiting
-    /// revocations. A query continues if its caller is cancelled, so that the caller's retry
-    /// doesn't have to wait from the start.
+    /// Runs the task that asks the members whether they have applied the revocations whose replies
+    /// are being delayed. One query serves all waiting revocations. The query continues if a
+    /// revocation's call is cancelled, so that a retry of that call doesn't have to wait from the
+    /// start.
     pub(crate) async fn run_member_queries(&self) {
         let mut awaited_position = self.awaited_position.subscribe();
         let mut in_flight = FuturesUnordered::new();
@@ -120,8 +128,9 @@ impl LocalChecks {
         }
     }
 
-    /// Waits for all members to apply `position`. A member that joins later needs no query: it
-    /// serves checks only after applying its own membership entry.
+    /// Waits for all members to apply `position`. A member that joins later need not be asked:
+    /// before it checks any token, it applies the entry that added it, which comes after
+    /// `position`.
     async fn query_members(&self, position: Position) {
         let progress = self.replica.progress();
         let start = Instant::now();
@@ -131,15 +140,15 @@ impl LocalChecks {
 
         let others = members.nodes().filter(|(node, _)| **node != self.replica.id());
         let member_waits = others.map(|(node, member)| async move {
-            // Without a confirmation, wait for the full timeout: an unreachable member may still
-            // serve local checks to its callers.
+            // If the member doesn't confirm that it has applied the position, wait for the full
+            // timeout. Until then, the member may still check tokens against its older state.
             if !self.reads.wait_for_member(*node, member, position, deadline).await {
                 sleep_until(deadline).await;
             }
             (start.elapsed().min(propagation_timeout()), *node)
         });
 
-        // Attribute the wait to the slowest member.
+        // In the statistics, count the whole waiting time against the member that took longest.
         if let Some((elapsed, slowest)) = join_all(member_waits).await.into_iter().max() {
             let mut waits = self.waits.lock();
             let (count, time) = waits.by_member.entry(slowest).or_default();
@@ -147,8 +156,8 @@ impl LocalChecks {
             waits.latest = Some((slowest, elapsed));
         }
 
-        // A member that was just removed is not queried, but it may serve local checks until the
-        // window of its last round has expired.
+        // A member that was just removed is not queried, but it may keep checking tokens locally
+        // until its last read index is too old. Wait until that time has passed.
         if let Some(removed_at) = removed_at.filter(|at| at.elapsed() < propagation_timeout())
             && !Fault::ForgottenMember.is_planted()
         {

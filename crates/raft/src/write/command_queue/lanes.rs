@@ -20,11 +20,13 @@ use crate::types::NodeId;
 use crate::write::apply_speed::ApplySpeed;
 use crate::write::pacing::Pacer;
 
-/// Slots of a batch that are reserved for costly commands.
+/// The number of commands per batch that is reserved for costly commands, so that cheap commands
+/// can't starve them.
 const COSTLY_SLOTS: usize = BATCH_COMMANDS_MAX / 8;
 
-/// Whether to shed a throttled command. That happens after three quarters of its timeout, so that
-/// its caller learns that it was not executed. Revocations wait until their deadline.
+/// Returns whether a throttled command has waited so long that it must be rejected. The limit is
+/// three quarters of the command's timeout, so that the caller learns in time that it was not
+/// executed. Revocations are never rejected early: they wait until their deadline.
 fn should_shed(pending: &PendingCommand, now: Instant) -> bool {
     let timeout = pending.deadline.saturating_duration_since(pending.age_updated_at);
     !is_urgent(&pending.command) && pending.age_updated_at + timeout / 4 * 3 <= now
@@ -40,8 +42,8 @@ enum Class {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct LaneKey {
     class: Class,
-    /// Whether the commands are revocations. Separates them from other commands of the costly
-    /// class.
+    /// Whether this lane (one caller's FIFO queue) holds revocations. This keeps costly revocations
+    /// from queuing behind the caller's other costly commands.
     is_urgent: bool,
     origin: Option<NodeId>,
     caller: u64,
@@ -60,7 +62,8 @@ pub(super) struct Lanes {
     /// The non-empty lanes. Every command needs a lookup, and with so few lanes a `BTreeMap` is
     /// faster than hashing. Empty lanes are removed, so that former callers use no memory.
     lanes: BTreeMap<LaneKey, Lane>,
-    /// The lanes of each class, in round-robin order.
+    /// For each command class (urgent, ordinary, costly), the keys of its per-caller queues, in the
+    /// order in which they are served.
     round_robin: [VecDeque<LaneKey>; 3],
     pub(super) pacer: Pacer,
     pub(super) len: usize,
@@ -124,14 +127,16 @@ impl Lanes {
         self.reserve_lane(&mut pending).push_front(pending);
     }
 
-    /// Whether the command's lane uses less than its fair share of the given capacity.
+    /// Returns whether the per-caller queue (lane) for `pending` uses less than an equal share of
+    /// the total capacity, which is given in `commands` and `bytes`.
     pub(super) fn is_below_fair_share(
         &self,
         pending: &PendingCommand,
         commands: usize,
         bytes: usize,
     ) -> bool {
-        // One extra share is reserved for a caller that has no lane yet.
+        // Divide the capacity equally among the existing per-caller queues, plus one share for a
+        // caller that has queued nothing yet.
         let shares = self.lanes.len() + 1;
         let lane = self.lanes.get(&self.lane_key(pending));
         lane.is_none_or(|lane| {
@@ -139,12 +144,13 @@ impl Lanes {
         })
     }
 
-    /// Returns the next command of a class without removing it.
+    /// Returns the command that is next in line in the priority class `class`, without removing it.
     fn peek(&self, class: Class) -> Option<&PendingCommand> {
         self.lanes.get(self.round_robin[class as usize].front()?)?.commands.front()
     }
 
-    /// Removes the next command of a class if `is_wanted`, and advances to the next lane.
+    /// Removes and returns the next command of the priority class `class`, if `is_wanted` accepts
+    /// the command. The next per-caller queue then has its turn.
     fn pop_if(
         &mut self,
         class: Class,
@@ -167,7 +173,8 @@ impl Lanes {
         Some(pending)
     }
 
-    /// Takes commands in priority order up to the given limits, without throttling costly commands.
+    /// Removes and returns commands up to the given limits: first revocations, then ordinary
+    /// commands, then costly commands. Ignores the tenants' rate limits for costly work.
     pub(super) fn take(&mut self, commands_max: usize, bytes_max: usize) -> Vec<PendingCommand> {
         let mut batch = BatchBuilder::default();
         for class in [Class::Urgent, Class::Ordinary, Class::Costly] {
@@ -180,7 +187,8 @@ impl Lanes {
         batch.commands
     }
 
-    /// Takes a batch to propose, and the costly commands that have waited too long.
+    /// Removes and returns two lists: the next batch to propose, and the costly commands that have
+    /// been throttled for too long and must be rejected.
     pub(super) fn take_paced(
         &mut self,
         now: Instant,
@@ -190,7 +198,7 @@ impl Lanes {
         let commands = Vec::with_capacity(self.len.min(BATCH_COMMANDS_MAX));
         let mut batch = BatchBuilder { commands, bytes: 0 };
 
-        // Divide the batch's slots among the classes.
+        // Decide how many revocations, ordinary commands and costly commands the batch may hold.
         let has_costly = !self.round_robin[Class::Costly as usize].is_empty();
         let mut slots = BATCH_COMMANDS_MAX - if has_costly { COSTLY_SLOTS } else { 0 };
         let mut urgent_slots = slots;
@@ -207,8 +215,8 @@ impl Lanes {
                 self.pop_if(class, |next| batch.has_capacity(next, slots, BATCH_BYTES_MAX))
             {
                 match self.pacer.estimate(&pending) {
-                    // Similar commands have proved costly since this one was queued, so move it to
-                    // a costly lane.
+                    // This command was queued as cheap, but similar commands have since turned out
+                    // to be costly. Queue it again as a costly command.
                     Some(_) => self.push_back(pending),
                     None => batch.push(pending),
                 }
@@ -223,8 +231,9 @@ impl Lanes {
         (batch.commands, shed)
     }
 
-    /// Adds costly commands to a batch, until their work reaches [`Work::STEP`] or all their
-    /// tenants are in debt. Returns the commands to shed.
+    /// Adds costly commands to a batch, until their work reaches [`Work::STEP`] or all waiting
+    /// tenants have exceeded their rate limits. Returns the commands that have waited too long and
+    /// must be rejected.
     fn add_costly(
         &mut self,
         batch: &mut BatchBuilder,
@@ -247,7 +256,8 @@ impl Lanes {
                     continue;
                 }
 
-                // Try the next lane. Stop once all lanes have been skipped in a row.
+                // This caller's queue is throttled, so try the next queue. Stop once every queue
+                // has been tried without success.
                 skipped_lanes += 1;
                 if skipped_lanes >= self.round_robin[class_index].len() {
                     break;
@@ -256,7 +266,7 @@ impl Lanes {
                 continue;
             }
 
-            // The first costly command is exempt from the byte limit.
+            // Add the batch's first costly command even if the batch then exceeds its byte limit.
             let bytes_max = if work == Work::NONE { usize::MAX } else { BATCH_BYTES_MAX };
             let fits =
                 |next: &PendingCommand| batch.has_capacity(next, BATCH_COMMANDS_MAX, bytes_max);

@@ -45,8 +45,9 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
 
     let mut streams = Vec::new();
     if changes_roles {
-        // Release the identity's Shared Signals streams both before and after the change. The first
-        // pass keeps the new roles from reactivating streams that it could no longer access.
+        // Remove the identity as the owner of the Shared Signals streams that it can't access, both
+        // before and after its roles change. Without the first pass, the new roles could reactivate
+        // streams to which the identity had already lost access.
         streams = release_identity_streams(&call, &requested.name).await?;
     }
     let version = call.change(operation).await?;

@@ -98,7 +98,8 @@ async fn get_diagnostics(
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
     Ok(pb::GetDiagnosticsResponse {
         settings: metrics.settings.get().cloned().unwrap_or_default(),
-        // `false`: the page must not reveal the tenants' names.
+        // Pass `false` to leave the tenants' names out of the metrics, because diagnostics must not
+        // reveal them.
         metrics: metrics.page(&call.services.status(), false),
         log: recent_log(),
         machine: format!(

@@ -24,7 +24,8 @@ use crate::grpc::method_table::Call;
 /// thread.
 const SCAN_BATCH_ROWS: usize = 64;
 
-/// Releases the streams that an identity may no longer own, or all its streams if it was removed.
+/// Removes an identity as the owner of the Shared Signals streams to which it has lost access. If
+/// the identity was deleted, that applies to all its streams.
 pub(super) async fn release_identity_streams<Q: UnaryRequest>(
     call: &Call<Q>,
     name: &IdentityName,
@@ -37,7 +38,7 @@ pub(super) async fn release_identity_streams<Q: UnaryRequest>(
     .await
 }
 
-/// Releases all streams of an OAuth client.
+/// Removes an OAuth client as the owner of all its Shared Signals streams.
 pub async fn release_client_streams<Q: UnaryRequest>(
     call: &Call<Q>,
     tenant: &TenantId,
@@ -50,7 +51,8 @@ pub async fn release_client_streams<Q: UnaryRequest>(
     .await
 }
 
-/// Scans the streams of all tenants, and releases those for which `should_release` is true.
+/// Scans the Shared Signals streams of all tenants, and clears the owner of each stream for which
+/// `should_release` returns true.
 async fn release_matching<Q: UnaryRequest>(
     call: &Call<Q>,
     should_release: impl Fn(&View<'_>, &NamedStream) -> Result<bool, TablesError>,
@@ -64,7 +66,8 @@ async fn release_matching<Q: UnaryRequest>(
         let (to_release, next_cursor) = read_state(node, |rows, _| {
             let page = stream::page(rows, cursor.as_ref(), SCAN_BATCH_ROWS)?;
             let mut to_release = Vec::new();
-            // Only a full page can be followed by another one.
+            // If the page is full, more streams may follow, so continue the scan after its last
+            // stream.
             let next_cursor = page.get(SCAN_BATCH_ROWS - 1).map(|(name, _)| name.clone());
             for entry in page {
                 if should_release(rows, &entry)? {
@@ -86,7 +89,8 @@ async fn release_matching<Q: UnaryRequest>(
     }
 }
 
-/// Removes a stream's owner, and disables the stream if it depended on that owner.
+/// Clears the owner of a Shared Signals stream. Also disables the stream if it may deliver events
+/// only while its owner has access.
 async fn release_stream<Q: UnaryRequest>(
     call: &Call<Q>,
     ((tenant, id), StoredStream { stream, version }): NamedStream,

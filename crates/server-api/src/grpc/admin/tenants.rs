@@ -127,7 +127,8 @@ async fn delete_tenant(
     }
     check_redis_clients_keep_tenant(&call, &step.tenant).await?;
 
-    // Remove rows step by step. If time runs out, `more` asks the caller to call again.
+    // Remove the tenant's rows with a series of commands. If this call's time runs out first, the
+    // response sets `more`, and the caller must repeat the call.
     let started_at = Instant::now();
     let mut removed = 0;
     loop {

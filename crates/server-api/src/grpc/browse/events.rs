@@ -66,7 +66,8 @@ async fn list_thefts(
     }
 
     for event in history.events.iter().rev().filter(|event| event.position < before_position) {
-        // End a full page only between two positions, because the page token is a position.
+        // The page token is a position, so events with the same position must stay on one page. End
+        // a full page only when the next event has a lower position.
         if let Some(last) =
             list.events.get(PAGE_ITEMS - 1).filter(|summary| summary.position > event.position)
         {
@@ -96,7 +97,8 @@ async fn with_owner(
             .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, tenant, family)))
             .await?
         {
-            // A login that was created after the theft only reuses the family's id.
+            // Ignore a login that was created after the theft: it is a different login that has the
+            // same family id.
             Some(login)
                 if login.created.0 <= event.position
                     && login.subject != personal_data::erased_subject() =>
@@ -132,7 +134,8 @@ pub(super) fn summarize_theft(event: &LoginEvent, reuse: &Reused) -> EventSummar
     }
 }
 
-/// Counts thefts for each OAuth client and release of its application, most affected first.
+/// Counts the thefts for each combination of OAuth client and application version. The combination
+/// with the most thefts comes first.
 fn count_thefts_by_release(events: &[LoginEvent]) -> Vec<pb::ReleaseThefts> {
     let mut releases = BTreeMap::new();
     for LoginEvent { kind, client, release, at_unix_ms, .. } in events {

@@ -51,7 +51,8 @@ pub(super) async fn find_subjects(
             }
         }
 
-        // A subject that has only web sessions can be found only by its exact name.
+        // The prefix search above misses subjects that have only web sessions. So also look up the
+        // search text as a subject's exact name.
         let Ok(exact_subject) = SubjectId::new(&spelling) else { continue };
         for store in [WebSessionStore::Records, WebSessionStore::Redis] {
             let page = list_web_sessions(&reader, &exact_subject, store, "").await?;

@@ -32,8 +32,9 @@ pub(super) async fn get_viewer(
     let is_allowed =
         |path, tenant: Option<&TenantId>| access.check(path, &call.caller, tenant).is_ok();
 
-    // Collect the tenants in which the caller has a role. The result is `None` if there is no
-    // identity, or if a role covers the whole cluster. Only then must all tenants be read.
+    // Collect the tenants in which the caller has a role. `granted` is `None` if the caller has no
+    // identity, or has a role for the whole cluster. Only in those two cases is the list of all
+    // tenants read from the state.
     let granted = identity
         .as_ref()
         .and_then(|viewer| viewer.grants.iter().map(|grant| grant.tenant.clone()).collect());
@@ -129,8 +130,8 @@ fn member_state(
     let (severity, state) = match (report, problem) {
         (Some(report), _) if report.severity() == pb::Severity::Critical => return report.clone(),
         (None, _) if member.reachable != Some(true) => (pb::Severity::Critical, "unreachable"),
-        // Warn about a missing report, unless the member runs an older release that never sends
-        // one.
+        // The member is reachable, but has not reported its state. That deserves a warning, unless
+        // the member runs an older release, which never sends such reports.
         (None, _)
             if member.health.level.is_none_or(|level| level >= Level::OF_MEMBER_REPORTS.0) =>
         {

@@ -1,5 +1,5 @@
-//! Reads a tenant's rows in short steps. The steps share the rate limit for the tenant's other
-//! reads.
+//! Reads a tenant's rows for the console in a series of short queries. These queries count against
+//! the same rate limit as the tenant's other reads.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -73,13 +73,15 @@ impl TenantReader {
         result.map_err(refusal::failure)
     }
 
-    /// Parses the page token of a newest-first list. The page holds the items below the returned
-    /// position. An empty token starts at the newest item.
+    /// Parses the page token of a list that is sorted newest first, and returns a position. The
+    /// requested page contains only items with lower positions. An empty token selects the first
+    /// page.
     pub(super) fn page_cursor(&self, page_token: &str) -> Result<Position, Violation> {
         Ok(Position(parse_page(page_token)?.unwrap_or(self.position.0 + 1)))
     }
 
-    /// Fills a newest-first page step by step. Returns its items and the next page token.
+    /// Collects one page of a list that is sorted newest first, by calling `step` repeatedly for
+    /// more items. Returns the items, and the token for the next page.
     pub(super) async fn fill_page<T>(
         &self,
         mut step: impl FnMut(&MeteredRows<'_, '_>) -> Result<(Vec<T>, Option<Position>), Error>,

@@ -92,8 +92,9 @@ impl TenantReader {
         })
     }
 
-    /// Returns a summary in which only the login's state, cause, reason and end time are set.
-    /// `refusal` is the reason why the login can't be used, or `None` if it is active.
+    /// Returns a partial summary of a login: its state, the cause and the stated reason of any
+    /// revocation or suspension, and its end time. `refusal` explains why the login can't be used,
+    /// and is `None` for an active login.
     fn summarize_state(
         &self,
         rows: &MeteredRows<'_, '_>,
