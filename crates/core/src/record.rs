@@ -51,7 +51,8 @@ pub(crate) struct LoadedRecord {
     is_gone: bool,
     /// Whether `DeleteRecords` has deleted the record by one of its index keys.
     is_bulk_deleted: bool,
-    /// The suspension of one of the record's roots, unless a root is revoked.
+    /// The suspension of one of the record's roots. `None` if no root is suspended, or if any root
+    /// is revoked.
     suspended: Option<RevokedBy>,
     /// Whether the record's retention has ended.
     is_past_retention: bool,
@@ -61,7 +62,8 @@ pub(crate) struct LoadedRecord {
 }
 
 impl LoadedRecord {
-    /// Returns the row if it is a tombstone.
+    /// Returns the row if it is a tombstone: the record was consumed, and its retention has not
+    /// ended.
     pub(crate) fn tombstone(&self) -> Option<&RecordRow> {
         Some(&self.row).filter(|row| row.consumed_at.is_some() && !self.is_past_retention)
     }
@@ -77,7 +79,8 @@ impl LoadedRecord {
         self.existing(now).filter(|_| self.suspended.is_none())
     }
 
-    /// Whether the record is neither deleted nor expired. Its roots may be revoked.
+    /// Returns whether the record is neither deleted nor expired. This does not check whether one
+    /// of the record's roots is revoked.
     pub(crate) fn is_unexpired(&self, now: UnixMs) -> bool {
         let is_present = !self.row.deleted && !self.is_bulk_deleted && !self.is_past_retention;
         is_present && !self.row.is_expired(now)
@@ -114,7 +117,8 @@ pub(crate) fn load(
     let row: RecordRow = decode_row(&bytes)?;
     row.check();
 
-    // A tombstone must survive a doubted clock jump, because it prevents a second consumption.
+    // For a consumed record, ignore a forward clock jump that may still be undone. Its row must not
+    // expire early, because the row prevents a second consumption.
     let is_past_retention = match row.reclaimable_at() {
         Some(at) if row.consumed_at.is_some() => !clock::is_in_force(tables, now, at)?,
         at => at.is_some_and(|at| now >= at),

@@ -156,12 +156,13 @@ pub(crate) fn digest(operation: &Operation) -> u128 {
     bytes_digest(&bytes)
 }
 
-/// The result of looking for a remembered reply.
+/// The result of looking up the stored reply to an earlier attempt of a request.
 pub(crate) enum ReplyLookup {
-    /// The reply to an earlier attempt, or a refusal because another request has the same id.
+    /// The reply to return without evaluating the request: either the stored reply to an earlier
+    /// attempt, or a refusal because a different request has used the same request id.
     Reply(Reply),
-    /// There is no unexpired reply, so the request must be evaluated. Contains the row of an
-    /// expired reply, if there is one, for the caller to overwrite.
+    /// No unexpired reply is stored, so the request must be evaluated. If an expired reply is still
+    /// stored, this variant contains its row, which the caller must overwrite.
     Missing(Option<Bytes>),
 }
 
@@ -196,9 +197,9 @@ pub(crate) fn find_reply(
     Ok(ReplyLookup::Reply(stored.reply))
 }
 
-/// Returns whether a rotation would count as reuse of a spent token, but may be a harmless retry.
-/// That happens if the clock has jumped forward since the first attempt, so far that the family no
-/// longer recognises the request id.
+/// Returns whether a rotation that looks like token reuse may in fact be a harmless retry. This
+/// happens if the clock has jumped so far forward since the first attempt that the family no longer
+/// recognises the request id.
 pub(crate) fn is_rotation_before_jump(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -222,7 +223,8 @@ pub(crate) fn is_rotation_before_jump(
     ))
 }
 
-/// Saves the reply to this request. `old` is the row that [`find_reply`] found.
+/// Stores the reply to a request, so that a retry gets the same reply. `old` is the expired row
+/// that [`find_reply`] found under the same request id, if any.
 pub(crate) fn store_reply(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -238,7 +240,7 @@ pub(crate) fn store_reply(
     expiry::put(ctx, key, old, &remembered, remembered.expires_at())
 }
 
-/// Returns the objects that the reply to an operation reported as active.
+/// Returns the families, sessions and records that `reply` reports as active.
 fn reported_alive(
     ctx: &mut Context<'_>,
     id: &TenantId,

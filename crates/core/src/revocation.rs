@@ -81,8 +81,8 @@ pub(crate) struct Cutoff {
     pub(crate) at: UnixMs,
     reason: Option<Arc<str>>,
     spared: Spared,
-    /// The id under which the cutoffs that this one replaced are archived: the position of the
-    /// first cutoff with the same row key. `None` if no replaced cutoff was archived.
+    /// Identifies the archive of the older cutoffs that had the same row key. The id is the
+    /// position of the first of those cutoffs. `None` if no older cutoff was archived.
     series: Option<Position>,
 }
 
@@ -129,8 +129,9 @@ fn put(
     expiry::write(ctx, key, &cutoff, cutoff.ends_at())
 }
 
-/// Returns the position and time of the cutoff under `key`, for checking an access token. Returns
-/// `None` if no such cutoff is in force, or if its exceptions cover the token's `claims`.
+/// Returns the position and time of the cutoff that is stored under the row key `key`, for checking
+/// an access token. Returns `None` if no such cutoff is in force, or if the cutoff exempts the
+/// family or session in the token's `claims`.
 pub(crate) fn cutoff_mark(
     rows: TenantRows<'_>,
     key: &[u8],
@@ -170,7 +171,8 @@ pub(crate) fn names_session_or_subject(
         return Ok(true);
     }
 
-    // Search the cutoffs that name the subject or the session for one at that position.
+    // Look for a cutoff that has the position of `revoked_by`, and that names the subject or the
+    // session.
     let names = ids::cutoff_keys(roots.subject, None, roots.device, roots.session);
     for mask in (0..MASK_COUNT).filter(|mask| mask & (SUBJECT | SESSION) != 0) {
         let Some(names) = masked(names, mask) else { continue };
@@ -197,7 +199,8 @@ pub(crate) fn find_cutoff(
     let mut earliest: Option<(RevocationCause, Cutoff)> = None;
     let mut check_cutoff = |key: &[u8], login_position: Position, cause| {
         let Some(cutoff) = read_row::<Cutoff>(tables, key)? else { return Ok(()) };
-        // This planted fault, which tests must detect, spares the logins of the last 8 log entries.
+        // Tests can enable a deliberate bug here, to prove that they detect it: the cutoff then
+        // misses the logins from the 8 log entries before it.
         let fault_margin =
             if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
         let revokes = login_position.0 + fault_margin < cutoff.position.0
@@ -242,8 +245,9 @@ pub(crate) fn find_cutoff(
     Ok(crate::revocation::roots::earliest(cutoff_revocation, restored.map(Restored::to_revocation)))
 }
 
-/// Returns a cutoff or restore that revokes a login which is being imported from another store.
-/// Such a login has no position, so `issued_at` is compared with the revocation's time instead.
+/// Returns a cutoff, or the restore of a backup, that revokes a login which is being imported from
+/// another store. An imported login has no position, so its `issued_at` is compared with the time
+/// of the revocation instead.
 pub(crate) fn find_cutoff_since(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
@@ -353,7 +357,8 @@ fn write_cutoff(
     let listing = ended::prepare_listing(ctx, tenant, &command.matching, has_exceptions)?;
     put(ctx, tenant, keys::cutoff(id, mask, names), command.reason.as_ref(), spared)?;
 
-    // Checks only look up the masks that are recorded in the tenant's row.
+    // Record this cutoff's mask (which kinds of roots it names) in the tenant's row. Checking a
+    // login only looks up cutoffs whose masks are recorded there.
     if tenant.cutoff_masks & (1 << mask) == 0 {
         let cutoff_masks = tenant.cutoff_masks | (1 << mask);
         tenant::store(ctx, id, &TenantRow { cutoff_masks, ..tenant.row.clone() })?;

@@ -43,7 +43,8 @@ pub(crate) struct LoadedSession {
     /// The row's bytes before any change.
     bytes: Bytes,
     pub(crate) row: SessionRow,
-    /// The session's first revocation, or else its suspension.
+    /// The session's earliest revocation. If the session is not revoked, this is its suspension, if
+    /// any.
     pub(crate) revoked: Option<RevokedBy>,
 }
 

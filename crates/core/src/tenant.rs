@@ -37,7 +37,8 @@ const FIRST_KID: Kid = Kid(1);
 pub(crate) struct Tenant {
     pub(crate) id: TenantId,
     pub(crate) row: TenantRow,
-    /// The active predicates, oldest first. They have rows of their own.
+    /// The tenant's predicates whose sweep has not finished, oldest first. They are loaded from
+    /// separate rows, not from the tenant's row.
     pub(crate) active_predicates: Vec<Predicate>,
 }
 
@@ -78,8 +79,8 @@ pub(crate) struct TenantRow {
     /// The latest possible expiry of the access tokens that were issued before `access_ttl_max` was
     /// lowered.
     pub(crate) older_tokens_until: UnixMs,
-    /// The position of the newest predicate. A family that is created from a newer authorization
-    /// code need not be compared with any predicate.
+    /// The position of the tenant's newest predicate. If an authorization code was created after
+    /// this position, the family that is created from it need not be compared with any predicate.
     pub(crate) last_predicate: Option<Position>,
     /// The tenant-wide cutoffs. `None` until the first logout of all users.
     pub(crate) cutoffs: Option<TenantCutoffs>,
@@ -214,7 +215,7 @@ impl TenantRow {
         self.latest_token_expiry(now).plus(limits::ACCESS_SKEW)
     }
 
-    /// Returns the latest expiry of an access token that was issued by `now`.
+    /// Returns the latest possible expiry of any access token that was issued at or before `now`.
     pub(crate) fn latest_token_expiry(&self, now: UnixMs) -> UnixMs {
         now.plus(self.settings.access_ttl_max).max(self.older_tokens_until)
     }
@@ -318,14 +319,15 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -
     let latest_old_expiry = tenant.latest_token_expiry(ctx.now);
     let old_tokens_outlive_new_ttl =
         ctx.now.plus(updated_row.settings.access_ttl_max) < latest_old_expiry;
-    // If `access_ttl_max` is lowered, record how long the tokens that were already issued can last.
-    // At older levels the field is otherwise reset, so that the row matches earlier releases.
+    // If `access_ttl_max` is lowered, record until when the access tokens that were already issued
+    // can last. Otherwise, below `OF_OUTLIVING_TOKENS`, reset `older_tokens_until`, so that this
+    // release writes the same row as earlier releases.
     updated_row.older_tokens_until = if old_tokens_outlive_new_ttl && ctx.level >= Level::OF_SIGNALS
     {
         latest_old_expiry
     } else if ctx.level >= Level::OF_OUTLIVING_TOKENS {
-        // Keep the old value: logins that ended before the setting was lowered may still have
-        // tokens with the longer lifetime.
+        // Leave `older_tokens_until` unchanged. Logins that ended before `access_ttl_max` was
+        // lowered may still have access tokens with the longer lifetime.
         tenant.older_tokens_until
     } else {
         UnixMs::default()

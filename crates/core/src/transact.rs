@@ -54,7 +54,7 @@ pub(crate) fn transact(
             let reply_bytes_max = if ctx.level >= Level::OF_GRANTS {
                 limits::TRANSACTION_REPLY_BYTES_MAX
             } else {
-                // The limit in earlier releases.
+                // Below that level, enforce the same reply size limit as earlier releases.
                 192 * 1024
             };
             if encode(replies).len() > reply_bytes_max {
@@ -64,8 +64,9 @@ pub(crate) fn transact(
         }
         TransactionRun::Stopped { operation, answer } => {
             let index = *operation as usize;
-            // These refusals apply to the whole request, because the operation was never evaluated.
-            // It was either invalid, or rate-limited and may be retried with the same request id.
+            // If the operation was invalid or rate-limited, refuse the whole request, because the
+            // operation was never evaluated. A rate-limited request may then be retried with the
+            // same request id.
             match &answer.outcome {
                 Err(Refusal::Invalid { field, problem }) => {
                     return Err(parts[index]
@@ -76,7 +77,8 @@ pub(crate) fn transact(
                 _ => {}
             }
 
-            // Roll back, and run the refused operation alone to keep only its side effects.
+            // Discard the transaction's changes. Then run the refused operation alone, so that the
+            // side effects of its refusal are kept, such as revoking a family after token reuse.
             drop(draft);
             let part = &parts[index];
             let (isolated_reply, draft) = overlay::draft(ctx, |draft_ctx| {
@@ -116,7 +118,8 @@ fn run_operations(
                 ctx.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
             }
             _ if ignores_suspensions => {
-                // Use a copy of the tenant in which no suspension is looked up.
+                // Bypass suspensions by using a copy of the tenant that appears never to have had
+                // any.
                 let mut unsuspended_tenant = tenant.clone();
                 unsuspended_tenant.row.suspensions = 0;
                 apply_operation(ctx, &unsuspended_tenant, name, part)?
@@ -135,9 +138,10 @@ fn run_operations(
     Ok(TransactionRun::Through(replies))
 }
 
-/// Returns whether the operation at `index` is part of a pair that puts an empty record and
-/// immediately consumes it. Such a pair only leaves a tombstone, which keeps a request that is
-/// still running from saving the record again. It is therefore allowed during a suspension.
+/// Returns whether the operation at `index` belongs to a pair in which `PutRecord` writes an empty
+/// record and `Consume` immediately consumes it. Such a pair is allowed during a suspension,
+/// because it only leaves a tombstone. The tombstone prevents a request that is still running from
+/// saving the record again.
 fn stores_tombstone(parts: &[Part], index: usize) -> bool {
     let is_pair = |first: usize| match &parts[first..] {
         [Part::PutRecord(put), Part::Consume(consume), ..] => {

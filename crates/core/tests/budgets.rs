@@ -462,7 +462,8 @@ fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     let guard = redis::guard(&rows, state.now, &acme(), 0, b"list").unwrap();
     assert!(guard.changed.is_some() && budget.spent() < Work::ORDINARY);
 
-    // Each guard on a large string reads the whole row, so 1,000 guards exceed the budget.
+    // Checking the version of a watched string reads its whole row, so 1,000 such checks of a large
+    // string exceed the budget.
     let guard = redis::guard(&rows, state.now, &acme(), 0, b"text").unwrap();
     let guards = vec![guard; 1_000];
     let run = RunKeys { db: 0, guards, steps: Vec::new(), whole: true, ..RunKeys::default() };

@@ -27,7 +27,8 @@ rotate old.0
 clock +50s
 digest";
 
-/// Commands that run while the clock is wrong, on both existing and new objects.
+/// The commands that run while the clock is ahead. They change existing data and also create new
+/// data.
 const DURING_JUMP: &str = "
 rotate old.1 id=again
 rotate older.0
@@ -115,7 +116,8 @@ fn setting_the_clock_back_undoes_a_jump() {
 /// Asserts that a run in which the clock jumps and is set back ends with the same rows as a run
 /// without a jump.
 fn assert_jump_leaves_no_trace(extra_scripts: [&str; 2]) {
-    // `digest` stands in for `back`, so that both runs have the same number of log entries.
+    // The run without a jump ends with the harmless command `digest` instead of setting the clock
+    // back, so that both runs have the same number of log entries.
     let expected = rows_after_scripts(extra_scripts, "clock +0s", "digest");
 
     for jump in ["clock +2h", "clock +2d", "clock +20d"] {

@@ -211,7 +211,8 @@ fn erasure_leaves_only_the_documented_rows() {
         );
         assert_eq!(remaining["expiry"], 1, "the cleanup should be scheduled: {remaining:?}");
 
-        // Alice logs in again with the same cap, and no leftover row prevents it.
+        // Alice logs in again with the same cap on her families. No row left by the erasure may
+        // prevent that login.
         state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         let cap = FamilyCap { max: 9, scope: CapScope::Subject, policy: CapPolicy::Deny };
         let login = family(|new| (new.family, new.cap) = (FamilyId(number(60)), Some(cap)));

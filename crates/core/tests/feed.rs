@@ -87,13 +87,14 @@ fn advance_hours(state: &mut State, hours: u64) {
     }
 }
 
-/// Returns the changes that the tenant's feed still retains.
+/// Returns the revocations and other changes that the tenant's revocation feed still retains.
 fn changes(state: &State) -> Vec<Change> {
     let entries = feed::entries(&state.tables, &acme(), Position(0), 1_000).unwrap();
     entries.into_iter().flat_map(|entry| entry.changes).collect()
 }
 
-/// Returns the sorted ids of the sessions that the feed reports as ended, including duplicates.
+/// Returns the sorted ids of the sessions that the revocation feed reports as ended. A session that
+/// is reported twice appears twice.
 fn logged_out_sessions(state: &State) -> Vec<u64> {
     let mut names = Vec::new();
     for change in changes(state) {

@@ -36,9 +36,11 @@ use crate::tenant::TenantRows;
 use crate::{limits, session};
 use active_rows::{ActiveRow, ActiveRows};
 
-/// Clients without families are pruned from `owners` only once there are more than this many.
+/// The number of OAuth clients without any family that the login counter tolerates. Above this
+/// number, it removes such clients from its `owners` map.
 const IDLE_OWNERS_MAX: usize = 10_000;
-/// The hint for a write that carries no new expiry.
+/// The value of a write hint which means that the row's new expiry is unknown, so the counter must
+/// read the row again.
 const NO_EXPIRY_HINT: u32 = 0;
 
 /// The numbers of active families and sessions, by tenant and client.
@@ -50,12 +52,13 @@ pub struct LoginCounter {
     /// The number assigned to each owner. An *owner* is a group that is counted separately: the
     /// sessions of a tenant (`None`), or the families of one of its clients.
     owners: BTreeMap<(TenantId, Option<ClientId>), u32>,
-    /// Keys of written rows that still need to be evaluated.
+    /// The keys of the rows that have been written, but whose effect on the counts has not been
+    /// evaluated yet.
     pending_keys: BTreeSet<Vec<u8>>,
-    /// Ranges of rows that still need to be evaluated.
+    /// The ranges of families and sessions that still need to be recounted.
     scans: VecDeque<PendingScan>,
-    /// The families that come from a token exchange, as pairs of the parent's key hash and the
-    /// child's key.
+    /// The families that token exchanges have created. Each pair consists of the hash of the parent
+    /// family's row key, and the child family's row key.
     children: BTreeSet<(u64, Vec<u8>)>,
     /// Each known tenant, with the position of its last restore.
     restores: BTreeMap<TenantId, Option<Position>>,
@@ -105,10 +108,13 @@ impl LoginCounter {
         key.first().is_some_and(|kind| relevant_kinds.contains(kind)).then_some(NO_EXPIRY_HINT)
     }
 
-    /// Records that the row with this key was written or removed. Writes must be recorded in order.
+    /// Notifies the counter that the row under `key` was written or removed. `hint` comes from
+    /// [`Self::write_hint`]. Calls must be in the same order as the writes.
     pub fn record_write(&mut self, key: &[u8], hint: u32) {
         let key_hash = hash(key);
-        // Fast path for rotations: update the expiry in memory, unless child families depend on it.
+        // Fast path for rotations: take the family's new expiry from the hint, without reading its
+        // row. This is not possible if the family has children from a token exchange, whose expiry
+        // depends on the parent's.
         let is_updated = hint != NO_EXPIRY_HINT
             && self.child_families(key_hash).next().is_none()
             && self.active.update_expiry(key_hash, hint);
@@ -135,7 +141,8 @@ impl LoginCounter {
         *self = Self::default();
         let (from, to) = keys::all(kind::TENANT);
         let tenants = tables.scan(&from, &to, limits::TENANTS_MAX)?;
-        // Evaluating a tenant's row for the first time queues scans of all its logins.
+        // Queue only the tenants' rows. When the counter first evaluates such a row, it queues
+        // scans of all that tenant's logins.
         self.pending_keys.extend(tenants.into_iter().map(|(key, _)| key.to_vec()));
         Ok(())
     }
@@ -204,7 +211,8 @@ impl LoginCounter {
         tenants
     }
 
-    /// Removes the clients without a family, and renumbers the remaining owners.
+    /// Stops counting for the OAuth clients that have no family, and renumbers the remaining
+    /// entries of `owners` without gaps.
     fn prune_idle_owners(&mut self, totals: &[u64]) {
         let mut new_indexes = vec![0; totals.len()];
         let mut next = 0;
@@ -226,7 +234,8 @@ impl LoginCounter {
         *self.owners.entry((tenant.clone(), client.cloned())).or_insert(next)
     }
 
-    /// Evaluates the row with this key, or queues the rows that it affects.
+    /// Updates the counts after the row under `key` has changed. A family or session is evaluated
+    /// directly. For other rows, such as a cutoff, scans of the affected logins are queued.
     fn recount_row(
         &mut self,
         tables: &dyn ReadTables,
@@ -259,7 +268,8 @@ impl LoginCounter {
                 }
             }
             kind::PREDICATE => match read_row::<Predicate>(tables, &key)? {
-                // The sweep rewrites the row to save its progress, which needs no new scan.
+                // A scan was already queued for this predicate. Its row has only changed because
+                // the sweep saved its progress.
                 Some(_) if self.predicates.contains(&key) => {}
                 Some(predicate) => {
                     self.predicates.insert(key);
@@ -311,7 +321,8 @@ impl LoginCounter {
         }
     }
 
-    /// Evaluates up to `rows_max` rows of a range, and returns their number.
+    /// Continues `scan`, and recounts up to `rows_max` of its logins. Returns the number of rows
+    /// that it evaluated.
     fn run_scan(
         &mut self,
         tables: &dyn ReadTables,
@@ -386,8 +397,9 @@ impl LoginCounter {
             .map(|session| ActiveRow { ends_s: ceil_seconds(session.row.idle_expires_at), owner });
         let old = self.active.set(hash(key), new, true);
 
-        // If a counted session has changed, recount its families. A session that becomes active
-        // again needs no scan here, because lifting its suspension already queues its families.
+        // If a session that counted as active has changed, recount the families that are bound to
+        // it. A session that was suspended until now needs no scan here: the removal of the
+        // suspension has already queued the session's families for a recount.
         if old.is_some() && old != new {
             let bound_families = keys::family_index(rows.id(), index::SESSION, &[name.as_str()]);
             self.scans.push_back(PendingScan::new(rows.id(), Candidates::Index(bound_families)));
@@ -427,7 +439,8 @@ fn criteria_from_key(key: &[u8]) -> Option<Criteria> {
     Some(matching)
 }
 
-/// Whether a row is neither revoked nor suspended. An expired root does not count as a revocation.
+/// Returns whether a login is neither revoked nor suspended. `revoked` may also describe the mere
+/// expiry of one of the login's roots, which this function ignores.
 fn is_unblocked(revoked: Option<&RevokedBy>) -> bool {
     revoked.is_none_or(RevokedBy::is_expiry)
 }

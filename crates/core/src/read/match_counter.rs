@@ -138,8 +138,8 @@ impl MatchCounter {
             self.progress.after = Some(entry.to_vec());
             self.progress.rows += 1;
             let (key, row) = match &self.progress.index {
-                // An index entry ends with the row's key, whose kind byte is also the last byte of
-                // the prefix.
+                // An index entry's key ends with the key of the row that it refers to. `prefix`
+                // already includes the first byte (the kind) of that row key, hence the `- 1`.
                 Some(prefix) => {
                     (&entry[prefix.len() - 1..], rows.tables.get(&entry[prefix.len() - 1..])?)
                 }

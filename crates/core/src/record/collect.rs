@@ -18,7 +18,8 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
     let id = &tenant.id;
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
 
-    // Like the sweep, skip records that have expired only because of a doubted clock jump.
+    // Like the sweep, skip records that only appear expired because of a recent forward jump of the
+    // clock, which may still be undone.
     let now = if ctx.level >= Level::OF_DOUBTED_JUMPS {
         clock::certain_time(ctx.tables, ctx.now)?
     } else {

@@ -22,7 +22,7 @@ use crate::tenant::Tenant;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RecordCut {
     pub(crate) position: Position,
-    /// The last key that the sweep has processed.
+    /// The sweep's cursor: the key of the last record that it has processed for this deletion.
     pub(crate) swept: Option<KeyDigest>,
 }
 

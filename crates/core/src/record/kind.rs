@@ -21,7 +21,8 @@ use crate::tenant::Tenant;
 pub(crate) struct KindRow {
     on_expiry: OnExpiry,
     attempts: Option<AttemptLimits>,
-    /// Whether the kind holds logins; `None` if that was never declared.
+    /// The declaration of whether records of this kind count as logins, or `None` if no caller has
+    /// declared that.
     pub(super) declaration: Option<LoginDeclaration>,
 }
 
@@ -30,13 +31,14 @@ impl KindRow {
         RecordKindSettings { on_expiry: self.on_expiry, attempts: self.attempts }
     }
 
-    /// Whether the kind holds logins, if that is declared.
+    /// Returns whether the records of this kind are declared to be logins, or `None` if nothing was
+    /// declared.
     pub(crate) fn logins(&self) -> Option<bool> {
         self.declaration.and_then(|declaration| declaration.logins)
     }
 }
 
-/// Returns the row of a kind, or the defaults.
+/// Returns the stored settings of a record kind, or the default settings if none are stored.
 pub(super) fn load(
     tables: &dyn ReadTables,
     id: &TenantId,

@@ -28,7 +28,8 @@ use crate::rows::keys;
 use crate::tables::{RowsResult, unmetered};
 use crate::tenant::{self, Tenant, TenantRows};
 
-/// The kinds in which adapters store clients, consents, lockouts, used proofs and keys.
+/// The record kinds that never hold logins by default. Adapters use them for OAuth clients,
+/// consents, account lockouts, used single-use proofs and cryptographic keys.
 const NON_LOGIN_KINDS: [&str; 12] = [
     "authlib/nonce",
     "keycloak:chain",
@@ -55,33 +56,35 @@ pub(crate) struct TenantCutoffs {
     all_users: Position,
     /// The position of the last revocation of the whole tenant; zero if there was none.
     whole_tenant: Position,
-    /// The position of the tenant-wide revocation before `whole_tenant`. Records that it had
-    /// already revoked must not be counted again as matches of `whole_tenant`.
+    /// The position of the second-to-last revocation of the whole tenant. Records that were revoked
+    /// then must not be counted again as matches of the last such revocation, `whole_tenant`.
     previous: Position,
 }
 
 /// Declares whether a kind holds logins, and preserves the effect of earlier logouts and restores.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct LoginDeclaration {
-    /// Whether the kind's records are logins. If `None`, the default rules decide for each record.
+    /// Whether the records of this kind count as logins. If `None`, the default rules in this
+    /// module's table classify each record.
     pub(super) logins: Option<bool>,
-    /// The declaration applies to the logouts and restores after this position.
+    /// The position at which this declaration took effect. It only applies to later logouts of all
+    /// users, and to later restores.
     since: Position,
-    /// The position of the last logout before `since` that revoked those of the kind's records that
-    /// the default rules classify as logins.
+    /// For records that are logins by default: the position of the last logout of all users that
+    /// revoked them before this declaration took effect.
     logins_ended: Position,
-    /// The position of the last logout before `since` that revoked those of the kind's records that
-    /// the default rules don't classify as logins.
+    /// For records that are not logins by default: the position of the last logout of all users
+    /// that revoked them before this declaration took effect.
     others_ended: Position,
-    /// The position of the last restore before `since` that invalidated the kind's records without
-    /// roots.
+    /// For records without roots: the position of the last restore from a backup that invalidated
+    /// them before this declaration took effect.
     restored: Position,
 }
 
 impl LoginDeclaration {
-    /// Returns a new declaration that takes effect at `since`. It records the effects of all
-    /// earlier logouts and restores, so changing the declaration neither revokes nor reactivates a
-    /// record.
+    /// Returns a new declaration of whether the kind's records are logins, which takes effect at
+    /// the position `since`. The result preserves the effects of all earlier logouts and restores,
+    /// so the change neither revokes nor reactivates a record.
     pub(super) fn redeclare(&self, tenant: &Tenant, logins: bool, since: Position) -> Self {
         Self {
             logins: Some(logins),
@@ -152,8 +155,9 @@ pub(crate) fn is_login(
     Ok(is_bound_to_login(row) || declared.unwrap_or_else(|| is_login_by_default(kind, row)))
 }
 
-/// Returns the roots against which a stored record is checked for revocation. A logout of all users
-/// before the record's last write is ignored, even if that write turned the record into a login.
+/// Returns the roots against which a stored record is checked for revocation. If all users were
+/// logged out before the record's last write, that logout is ignored. This holds even if the record
+/// has only counted as a login since that write.
 pub(crate) fn stored_roots<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -162,12 +166,12 @@ pub(crate) fn stored_roots<'a>(
     roots_since(rows, kind, row, row.rooted)
 }
 
-/// Returns the roots against which `row` is checked before it is written. `previous` is the active
-/// record that it replaces, if any.
+/// Returns the roots against which `row` is checked for revocation before it is written. `previous`
+/// is the active record that `row` replaces, if any.
 ///
-/// A logout of all users after the row's origin normally applies to it, so that a delayed write
-/// can't recreate a login. The exception is a new version of a record that has survived that
-/// logout.
+/// If all users were logged out after the row's origin, that logout normally revokes the row, so
+/// that a delayed write can't recreate a login. The logout is ignored if `row` only updates a
+/// record that survived the logout.
 pub(super) fn new_roots<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -193,8 +197,9 @@ pub(super) fn is_ended_by_restore(
     Ok(!row.roots.is_empty() || row.rooted < declaration(rows, kind)?.last_restore(rows.tenant))
 }
 
-/// Returns a record's roots, and exempts them from the latest logout of all users unless a logout
-/// after `since` applies to the record.
+/// Returns a record's roots for a revocation check. The result is marked as exempt from logouts of
+/// all users, unless such a logout came after the position `since` and counted this record as a
+/// login.
 fn roots_since<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -236,8 +241,8 @@ fn is_login_by_default(kind: &RecordKind, row: &RecordRow) -> bool {
     let is_consent =
         kind.strip_suffix("Grant").is_some_and(|prefix| !prefix.ends_with(char::is_alphanumeric));
 
-    // The Go vault creates each entry from an expiring placeholder, which must not count as a
-    // login.
+    // The vault of the Go client library first stores each entry as an expiring record without
+    // roots. That placeholder must not count as a login.
     let is_non_login_kind =
         NON_LOGIN_KINDS.contains(&kind) || kind == "vault" && row.roots.is_empty();
 

@@ -13,7 +13,8 @@ use crate::tables::RowsResult;
 /// The number of rows that the sweep read and removed for one record or one bulk deletion.
 #[derive(Default)]
 pub(crate) struct Visit {
-    /// Number of records that were read, without the visited row itself.
+    /// The number of records that were read on behalf of a bulk deletion. The row that was due in
+    /// the sweep is not counted.
     pub(crate) scanned: u32,
     /// Number of rows that were removed.
     pub(crate) reclaimed: u32,
@@ -39,8 +40,9 @@ fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsRes
         row.as_ref().and_then(RecordRow::reclaimable_at).map(|due| keys::expiry(due, target));
     let is_expected = expected_entry.as_deref() == Some(entry);
     let (Some(bytes), Some(row), true) = (bytes, row, is_expected) else {
-        // The entry doesn't match the row, because an older release moved the entry when it set the
-        // clock back. That release would halt here. Repair the index instead.
+        // The entry in the expiry index doesn't match the record's row, because an older release
+        // moved the entry when the clock was set back. Older releases halt on this mismatch; this
+        // release repairs the index.
         ctx.remove(entry)?;
         expected_entry.map_or(Ok(()), |expected_entry| ctx.write(expected_entry, &()))?;
         return Ok(Visit::default());
@@ -90,7 +92,7 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<V
         };
         let row: RecordRow = decode_row(&bytes)?;
 
-        // The deletion spares a record that got the index key only afterwards.
+        // Delete the record only if it already had the index key before the bulk deletion.
         if row
             .index
             .iter()

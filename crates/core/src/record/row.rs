@@ -32,7 +32,8 @@ pub(crate) struct RecordRow {
     pub(crate) version: u64,
     pub(crate) created: Position,
     pub(crate) created_at: UnixMs,
-    /// The position that cutoffs are compared with: never after `created`.
+    /// The record's origin: a cutoff only revokes the record if the cutoff has a later position.
+    /// The origin is never after `created`.
     pub(crate) origin: Position,
     pub(crate) authenticated_at: Option<Position>,
     pub(crate) expires_at: Option<UnixMs>,
@@ -52,17 +53,20 @@ pub(crate) struct RecordRow {
     pub(crate) consumed_at: Option<UnixMs>,
     /// Whether the record was deleted, and remains only as the tombstone of its consumption.
     pub(crate) deleted: bool,
-    /// Whether the consumer left the value for later reads.
+    /// Whether the caller that consumed the record asked to keep its value readable.
     pub(crate) value_kept: bool,
-    /// The idle lifetime. If set, `expires_at` is the expiry time without further use.
+    /// The record's idle lifetime. If it is set, `expires_at` is the time at which the record
+    /// expires unless it is used again.
     pub(crate) idle: Option<DurationMs>,
-    /// The absolute expiry time, regardless of use. Only set with an idle lifetime.
+    /// The time at which the record expires even if it is used continually. Only set if the record
+    /// has an idle lifetime.
     pub(crate) last: Option<UnixMs>,
-    /// The position of the command that set the expiry, if earlier than `rooted`. Like
-    /// `is_end_absolute` and `renewed_at`, it is only needed to correct the expiry when the clock
-    /// is set back.
+    /// The position of the command that set the expiry, or `None` if that position equals `rooted`.
+    /// This field, `is_end_absolute` and `renewed_at` are only needed to correct the expiry when
+    /// the clock is set back.
     pub(crate) end_set: Option<Position>,
-    /// Whether the caller gave the expiry as a timestamp rather than a lifetime.
+    /// Whether the caller gave the record's expiry as an absolute timestamp rather than as a
+    /// duration.
     pub(crate) is_end_absolute: bool,
     /// When the idle lifetime was last restarted. It is only stored if the absolute expiry (`last`)
     /// has capped `expires_at`, because otherwise it can be computed from `expires_at`.
@@ -137,7 +141,8 @@ impl RecordRow {
         }
     }
 
-    /// Returns the idle lifetime plus a quarter, so that not every use needs a write.
+    /// Returns how far ahead a renewal sets the expiry: 1.25 times the idle lifetime. Thanks to the
+    /// extra quarter, uses shortly after a renewal need not write the row again.
     fn idle_span(&self) -> Option<DurationMs> {
         self.idle.map(|idle| DurationMs(idle.0 + idle.0 / 4))
     }
@@ -159,8 +164,8 @@ impl RecordRow {
         self.renewed_at.or(idle_end.zip(self.idle_span()).map(|(end, span)| end.minus(span)))
     }
 
-    /// Returns whether using the record at `now` requires a write that extends its expiry. Without
-    /// that write, the record could expire less than one idle lifetime after this use.
+    /// Returns whether a use of the record at `now` must extend the stored expiry. That is the case
+    /// if the record would otherwise expire less than one idle lifetime after this use.
     pub(crate) fn needs_renewal(&self, now: UnixMs) -> bool {
         let (Some(idle), Some(ends_at)) = (self.idle, self.expires_at) else { return false };
         now < ends_at && ends_at < now.plus(idle) && self.last.is_none_or(|last| ends_at < last)
@@ -170,14 +175,16 @@ impl RecordRow {
         self.expires_at.is_some_and(|at| now >= at)
     }
 
-    /// Returns the family through which the record belongs to a subject. This is the family in
-    /// `roots`. If `roots` has no family, subject or session, it is the record's `family` field.
+    /// Returns the family that links the record to a subject. Normally this is `roots.family`. If
+    /// `roots` names no family, subject or session, returns the record's own `family` field
+    /// instead.
     pub(crate) fn owning_family(&self) -> Option<FamilyId> {
         let RecordRoots { subject, session, family, .. } = &self.roots;
         family.or(self.family.filter(|_| subject.is_none() && session.is_none()))
     }
 
-    /// Returns the names under which the subject index lists the record.
+    /// Returns the digests of the record's subject, session and family. The subject index lists the
+    /// record under each of them.
     pub(crate) fn subject_index_names(&self) -> Vec<NameDigest> {
         let RecordRoots { subject, session, .. } = &self.roots;
         let subject_index_names = [

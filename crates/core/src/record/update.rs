@@ -62,8 +62,8 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
         row.last = new_expiry.filter(|_| row.idle.is_some());
     }
 
-    // Track which command set the expiry, so that the expiry can be corrected if the clock is set
-    // back. `None` stands for the position in `rooted`.
+    // Record in `end_set` the position of the command that set the expiry, so that the expiry can
+    // be corrected if the clock is set back. `None` means that this position equals `row.rooted`.
     if ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION {
         if new_expiry.is_some() {
             (row.end_set, row.is_end_absolute) = (None, command.ends_at.is_some());

@@ -1,4 +1,5 @@
-//! `RunKeys`: runs commands on a draft, and writes their changes.
+//! Applies `RunKeys`: runs a batch of Redis commands on an in-memory draft, and then writes the
+//! changed keys to their rows.
 
 use super::draft::{BatchResult, CommandAbort, Draft};
 use super::owner::{OwnedChanges, OwnerAssignment};
@@ -13,7 +14,8 @@ use crate::limits;
 use crate::reply::{Done, KeyNotice, KeysRan, RedisAnswer, Refusal};
 use crate::tenant::Tenant;
 
-/// Applies a batch of Redis commands, provided that none of its guarded keys has changed.
+/// Applies a batch of Redis commands, provided that every key in the batch's `guards` still has its
+/// recorded version, as with `WATCH`.
 pub(crate) fn run(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -75,7 +77,8 @@ pub(crate) fn run(
 #[derive(Default)]
 struct Plan {
     replies: Vec<RedisAnswer>,
-    /// Set after a flush: `true` for all databases, `false` for this database.
+    /// `Some(true)` if the commands included `FLUSHALL`, `Some(false)` if they only included
+    /// `FLUSHDB`, and `None` if they flushed nothing.
     flushed: Option<bool>,
     changes: OwnedChanges,
     notices: Vec<KeyNotice>,
@@ -93,7 +96,8 @@ fn plan_changes(
     command: &RunKeys,
     work: &mut Work,
 ) -> Result<Plan, CommandAbort> {
-    // A long pipeline continues in another entry, so that it doesn't starve other requests.
+    // Stop a long pipeline at the soft limit, so that it doesn't starve other requests. Its
+    // remaining commands run in a later log entry.
     let (hard_limit, soft_limit) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
         (false, _) => (Work::UNLIMITED, Work::UNLIMITED),
         (true, true) => (Work::COMMAND, Work::COMMAND),
@@ -114,11 +118,14 @@ fn plan_changes(
 
         steps = &steps[..replies.len()];
         match (exceeded_limit, command.whole || steps.is_empty(), budget.is_spent()) {
-            // The batch can't be shortened, and has exhausted the budget.
+            // The batch has exhausted the budget. It can't be retried with fewer commands, because
+            // it is atomic or its first command failed.
             (true, true, true) => return Err(RedisError::TooCostly.into()),
-            // The batch can't be shortened, and its reads or replies are too large.
+            // The batch's reads or replies are too large, and it can't be retried with fewer
+            // commands.
             (true, true, false) => return Ok(Plan::default()),
-            // The draft includes the step that exceeded the limit. Start again without it.
+            // The draft contains changes of the Redis command that exceeded the limit. Discard the
+            // draft, and run only the preceding commands again.
             (true, false, _) => continue,
             (false, ..) => {}
         }
@@ -155,8 +162,8 @@ fn plan_changes(
         };
         *work = budget.spent().max(*work);
 
-        // Only the step that causes a refusal should be refused. Retry with fewer steps, until they
-        // succeed or only one step is left.
+        // In a pipeline, a refusal must only affect the Redis command that caused it. To isolate
+        // that command, retry with fewer commands until they succeed or only one is left.
         steps = match assignment_result {
             Err(CommandAbort::Refused(_)) if !command.whole && steps.len() > 1 => {
                 &steps[..if budget.is_spent() { 1 } else { steps.len() / 2 }]

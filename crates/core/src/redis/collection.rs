@@ -44,7 +44,7 @@ pub(super) struct Collection {
     kind: KeyType,
     members: Tree,
     ordered: Tree,
-    /// The size as counted by [`KeyValue::bytes`].
+    /// The collection's size in bytes, calculated as in [`KeyValue::bytes`].
     pub(super) bytes: usize,
     field_ends: Option<FieldEnds>,
     /// The location of the stored pages, or `None` if the collection is entirely in memory.

@@ -44,7 +44,8 @@ fn aggregate_scores(aggregate: Aggregate, left: f64, right: f64) -> f64 {
     }
 }
 
-/// Combines plain sets. The returned scores are meaningless.
+/// Computes the union, intersection or difference of unsorted sets. The result has the same type as
+/// for sorted sets, but callers must ignore its scores.
 pub(super) fn combine_sets(
     keys: &mut Draft<'_>,
     names: &[Bytes],
@@ -85,8 +86,8 @@ fn combine(
     aggregate: Aggregate,
 ) -> Result<Scores, CommandAbort> {
     if operation != Combination::Difference {
-        // Start with the smallest set. Redis does so too, and the order affects how sums are
-        // rounded.
+        // Start with the smallest set, as Redis does. The order matters because it affects the
+        // floating-point rounding of summed scores.
         operands.sort_by_key(|operand| operand.len);
     }
 

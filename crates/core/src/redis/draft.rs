@@ -71,9 +71,10 @@ struct CachedKey {
     is_protected: bool,
     /// Whether the stored key is a paged collection. A hash with expiring fields is always paged.
     has_pages: bool,
-    /// The owner and the state of the stored key, or `None` if no owned key is stored.
+    /// The user who owns the stored key, and whether that key is visible, expired, suspended or
+    /// revoked. `None` if the key is not stored or has no owner.
     owner: Option<(KeyOwner, KeyState)>,
-    /// The size as counted by [`Key::written_bytes`].
+    /// The estimated number of bytes that storing this key writes; see [`Key::written_bytes`].
     bytes: usize,
     /// The number of written bytes already charged to the budget.
     bytes_charged: usize,
@@ -100,7 +101,8 @@ pub struct Draft<'a> {
     pub(super) now: UnixMs,
     pub(super) position: Position,
     cached_keys: BTreeMap<Bytes, CachedKey>,
-    /// Set after a flush: `true` for all databases of the tenant, `false` for this database.
+    /// `Some(true)` if the commands included `FLUSHALL`, `Some(false)` if they only included
+    /// `FLUSHDB`, and `None` if they flushed nothing.
     flushed: Option<bool>,
     /// Bytes of the values that were read.
     bytes_read: usize,
@@ -108,25 +110,25 @@ pub struct Draft<'a> {
     level: Level,
     /// The notifications to send to subscribers if the changes are written.
     pub(super) notices: Vec<KeyNotice>,
-    /// A placeholder that commands read when a collection doesn't exist.
+    /// An empty collection, which commands read in place of a key that doesn't exist.
     empty: Option<Collection>,
-    /// The estimated cost of searching the hashes for user ids, if the owner rules require a
-    /// search.
+    /// The estimated cost of searching Redis hashes for user ids. `None` unless the batch is a
+    /// pipeline whose owner rules may require such a search.
     pub(super) search_cost: Option<Work>,
     /// The keys that `JETON.ADOPT` has declared to be existing sessions. Each name maps to the
     /// earliest time at which its session may have begun.
     pub(super) adopted: BTreeMap<Bytes, UnixMs>,
     /// The rules that extract a session's user from its value. Empty outside of the state machine.
     pub(super) owner_rules: &'a [OwnerRule],
-    /// Whether any key that was read is a suspended session.
+    /// Whether any key that the draft has read holds the web session of a suspended user.
     has_suspended: bool,
 }
 
 /// The replies to the commands of a batch that fit within the limits.
 pub(super) struct BatchResult {
     pub(super) replies: Vec<RedisAnswer>,
-    /// Whether the command after the last reply exceeded a limit. The draft then contains changes
-    /// of that command, and must not be written.
+    /// Whether the first command that has no reply exceeded a limit. The draft then contains
+    /// changes of that command, and must not be written.
     pub(super) exceeded_limit: bool,
 }
 
@@ -158,8 +160,9 @@ pub(super) trait Runnable {
 }
 
 impl From<CommandAbort> for Error {
-    /// Converts the abort for callers that read a collection without running a Redis command. Such
-    /// a read is only ever refused for exceeding its budget.
+    /// Converts a [`CommandAbort`] to a general error, for code that reads a collection outside of
+    /// a Redis command. Every refusal becomes "too costly", because such a read is only refused if
+    /// it exceeds its budget.
     fn from(abort: CommandAbort) -> Self {
         match abort {
             CommandAbort::Refused(_) => Refusal::too_costly().into(),
@@ -195,7 +198,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Replaces the default budget of one command with `max`.
+    /// Sets the draft's budget to `max`, instead of the default [`Work::COMMAND`].
     pub(super) fn with_budget(self, max: Work) -> Self {
         Self { budget: Budget::new(max), ..self }
     }
@@ -290,8 +293,8 @@ impl<'a> Draft<'a> {
         Ok(BatchResult { replies, exceeded_limit: false })
     }
 
-    /// Returns a guard for each key that was read. The changes are only valid while all guards
-    /// hold.
+    /// Returns the name and version of each key that the draft has read. The draft's changes may
+    /// only be applied if all those keys still have these versions.
     #[must_use]
     pub fn guards(&self) -> Vec<RedisKeyGuard> {
         let read_keys = self.cached_keys.iter().filter(|(_, cached)| cached.was_read);
@@ -334,7 +337,8 @@ impl<'a> Draft<'a> {
         self.now
     }
 
-    /// Returns whether the guarded keys are unchanged, both in storage and in this draft.
+    /// Returns whether every Redis key in `guards` still has its recorded version in storage, and
+    /// has not been changed by this draft.
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
@@ -385,7 +389,8 @@ impl<'a> Draft<'a> {
             if let Some(FoundKey { key, state }) = found {
                 let bytes = key.value.bytes();
                 let elements = key.value.elements();
-                // An owned key also requires reading its owner's cutoff and suspension.
+                // If the key belongs to a user, also charge for reading two rows: that user's
+                // cutoff and suspension.
                 let roots_cost = Work::rows(if key.owner.is_some() { 2 } else { 0 });
                 self.budget.spend(roots_cost + Work::read(bytes) + Work::built(elements));
 
@@ -490,8 +495,9 @@ impl<'a> Draft<'a> {
         }
 
         let cached = self.load_key(name)?;
-        // Allow the following commands to overwrite a suspended session, so that an import can
-        // update its earlier copy. A change that was made before the adoption is still refused.
+        // Allow the commands after `JETON.ADOPT` to overwrite a suspended user's session, so that a
+        // repeated import can update the session. If a command before `JETON.ADOPT` has changed the
+        // session, the change is still refused.
         cached.is_protected &= cached.is_changed;
         if cached.key.is_some() && cached.owner.is_none() {
             let write_cost = cached.mark_changed(name);
@@ -502,7 +508,8 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Publishes a message, and returns how many subscribers the source knows of.
+    /// Queues a message for publication. Returns the number of subscribers, as reported by the
+    /// draft's [`KeySource`].
     pub(super) fn publish(&mut self, message: &ChannelMessage) -> Result<usize, CommandAbort> {
         self.charge(Work::rows(4) + Work::written(message.channel.len() + message.text.len()))?;
         self.notices.push(KeyNotice::Published(message.clone()));
@@ -607,7 +614,8 @@ impl<'a> Draft<'a> {
         owners.collect()
     }
 
-    /// Returns the names of the sessions that are stored in pages.
+    /// Returns the names of the loaded keys that belong to a user and are split across several rows
+    /// (pages).
     pub(super) fn paged_sessions(&self) -> BTreeSet<Bytes> {
         let paged = self.cached_keys.iter().filter(|(_, key)| key.has_pages && key.owner.is_some());
         paged.map(|(name, _)| name.clone()).collect()
@@ -619,8 +627,9 @@ impl<'a> Draft<'a> {
             let Some(cached) = self.cached_keys.get_mut(name) else { continue };
             let Some(key) = cached.key.as_mut().filter(|_| cached.is_changed) else { continue };
 
-            // Keep the owner's old position if the same user's key still exists or was only just
-            // revoked. A late save of a revoked session then stays revoked.
+            // Keep the position since which the user has owned the key, if the key still exists or
+            // was only just revoked. A request that saves a revoked session again then can't make
+            // the session newer than its cutoff.
             let continued_owner = cached.owner.as_ref().filter(|(owner, state)| {
                 let is_same_session = match state {
                     KeyState::Exists => true,

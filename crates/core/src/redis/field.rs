@@ -22,7 +22,7 @@ enum FieldChange {
     Keep,
     Persist,
     ExpireAt(KeyEnd, Position),
-    /// The new expiry has already passed.
+    /// Delete the field. This is also used if the field's new expiry is already in the past.
     Delete,
 }
 
@@ -36,7 +36,8 @@ impl FieldChange {
         }
     }
 
-    /// Writes a field with this change applied. `field.number` is its old expiry.
+    /// Applies this expiry change to `field`, and stores the result in `hash`. `field.number` holds
+    /// the field's previous expiry.
     fn write(self, hash: &mut Members<'_>, field: Member) -> Result<bool, CommandAbort> {
         match self {
             Self::Keep => hash.put(field),

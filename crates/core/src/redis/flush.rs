@@ -27,7 +27,8 @@ pub(crate) struct Flush {
     swept: Option<Bytes>,
 }
 
-/// Returns the position of the pending flush. Keys last changed before it count as deleted.
+/// Returns the position of a `FLUSHDB` whose keys the sweep has not all removed yet, or zero if
+/// there is none. Keys that were last changed before this position count as deleted.
 pub(super) fn position(tables: &dyn ReadTables, id: &TenantId, db: u8) -> RowsResult<Position> {
     let flush: Option<Flush> = read_row(tables, &keys::redis::flush(id, db))?;
     Ok(flush.map_or(Position::default(), |flush| flush.position))
@@ -82,7 +83,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
             }
         }
 
-        // A short batch means that the end of the database was reached.
+        // A batch with fewer rows than requested means that the scan has reached the end of the
+        // database.
         let Some((last_key, _)) = batch.last().filter(|_| batch.len() == batch_size) else {
             break false;
         };

@@ -60,7 +60,8 @@ impl Visitor<'_> for SkippedBytes {
 }
 
 impl KeyHead {
-    /// Decodes a row, and charges the budget for the skipped elements.
+    /// Decodes the metadata in a Redis key's row. The value's elements are skipped, but the budget
+    /// is still charged for each of them.
     pub(crate) fn decode(tables: &dyn ReadTables, row: &[u8]) -> RowsResult<Self> {
         let head: Self = decode_row(row)?;
         tables.spend(Work::visited(head.elements()));

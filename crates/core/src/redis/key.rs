@@ -32,7 +32,7 @@ impl Key {
         self.collection.as_ref()?.origin.as_ref()
     }
 
-    /// Returns the size that counts towards the limits.
+    /// Returns the size of the key's value in bytes, for the purpose of size limits.
     pub(super) fn bytes(&self) -> usize {
         self.collection.as_ref().map_or_else(|| self.value.bytes(), |collection| collection.bytes)
     }
@@ -45,7 +45,8 @@ impl Key {
             .map_or_else(|| self.value.bytes(), |collection| collection.written_bytes())
     }
 
-    /// Estimates the cost of searching all pages for a user id.
+    /// Estimates the cost of searching all fields of this hash for a user id. Returns zero unless
+    /// the hash is stored in pages and is small enough to be a session.
     pub(super) fn search_work(&self) -> Work {
         match (&self.value, self.origin().map(|origin| origin.bytes)) {
             (KeyValue::Hash(_), Some(bytes @ ..=limits::KEY_VALUE_BYTES_MAX)) => {
@@ -64,7 +65,8 @@ impl Key {
         })
     }
 
-    /// Prepares the key for writing: moves its `collection` inline unless it belongs in pages.
+    /// Prepares the key for writing. Converts its `collection` to a value in the key's own row if
+    /// it fits there, or if `level` doesn't support splitting collections into pages.
     pub(super) fn pack(mut self, level: Level) -> Self {
         if let Some(inline_collection) = self
             .collection

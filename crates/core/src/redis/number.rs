@@ -51,7 +51,8 @@ impl SeededRandom {
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^= mixed >> 31;
 
-        // Scale the 64 random bits to the range, without a division.
+        // Scale the 64 random bits to `0..bound` with a multiplication and a shift, which avoids a
+        // division.
         ((u128::from(mixed) * bound as u128) >> 64) as usize
     }
 

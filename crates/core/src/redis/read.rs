@@ -25,7 +25,8 @@ use crate::tenant::{Tenant, TenantRows};
 pub(super) struct DatabaseRows<'a> {
     pub(super) rows: TenantRows<'a>,
     pub(super) db: u8,
-    /// The position of the pending flush. Keys last changed before it count as deleted.
+    /// The position of a `FLUSHDB` whose keys the sweep has not all removed yet, or zero. Keys that
+    /// were last changed before this position count as deleted.
     flushed: Position,
 }
 
@@ -96,7 +97,8 @@ impl<'a> DatabaseRows<'a> {
         Ok(Some(version(head.changed, expired_fields)))
     }
 
-    /// Returns whether all guarded keys are unchanged.
+    /// Returns whether every Redis key in `guards` still has its recorded version, as `WATCH`
+    /// requires.
     pub(super) fn guards_hold(&self, guards: &[RedisKeyGuard]) -> Result<bool, Error> {
         for guard in guards {
             if self.key_version(&guard.name)? != guard.changed {
@@ -157,7 +159,8 @@ pub fn run_reads(
     let mut draft = Draft::new(rows, now, Position::default());
     for command in commands {
         let reply = draft.run(command)?;
-        // Omit this reply, because the command may succeed when it is run in a new batch.
+        // The command exceeded a limit that it shares with the earlier commands of this batch. Omit
+        // its error reply, because it may succeed when the caller runs it in a new batch.
         if !replies.is_empty() && draft.exceeds_limits(&reply) {
             break;
         }
@@ -176,8 +179,8 @@ pub fn run_reads(
     Ok(replies)
 }
 
-/// Charges a draft's `work` to the budget of `tables`. That budget has already counted the rows
-/// that the draft read, so only the remainder is charged.
+/// Charges the `work` of a draft's Redis commands to the budget of `tables`. Subtracts what that
+/// budget has already counted, so that the draft's row reads are not charged twice.
 pub(super) fn charge_for_draft(tables: &dyn ReadTables, work: Work) {
     if let Some(budget) = tables.budget() {
         budget.spend(work - budget.spent());
@@ -237,7 +240,7 @@ pub fn find_page(
     }
 }
 
-/// Returns whether all guarded keys are unchanged.
+/// Returns whether every Redis key in `guards` still has its recorded version, as `WATCH` requires.
 ///
 /// # Errors
 /// Fails if the tenant is unknown, the budget is exceeded, or storage fails.
@@ -298,7 +301,8 @@ pub fn page(
     if let Some((last_key, _)) = scanned_rows.last().filter(|_| scanned_rows.len() >= rows_max)
         && let Some(RedisKey { hash, .. }) = RedisKey::parse(last_key)
     {
-        // Names with the same hash share a page, since the cursor can't point between them.
+        // Add all remaining keys whose names have the same hash as the last key. The cursor is a
+        // hash, so the next page can't start between them.
         let next_prefix = keys::redis::hash_prefix(tenant, db, hash + 1);
         page.next = if next_prefix.is_some() { hash + 1 } else { 0 };
         let to = next_prefix.unwrap_or(end);

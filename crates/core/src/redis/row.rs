@@ -13,7 +13,7 @@ use crate::revocation::roots::{Roots, RootsOwner};
 /// The fields of a hash.
 pub(super) type Hash = BTreeMap<Bytes, Bytes>;
 
-/// The value of a key.
+/// The value of a Redis key.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum KeyValue {
     /// A string.
@@ -93,7 +93,8 @@ impl KeyValue {
         }
     }
 
-    /// Returns the size that counts towards the limits, including a fixed overhead per element.
+    /// Returns the value's size in bytes for the purpose of size limits. It includes a fixed
+    /// overhead per element.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let total_bytes = |texts: &mut dyn Iterator<Item = &Bytes>| {
@@ -144,7 +145,7 @@ impl From<Bytes> for KeyValue {
     }
 }
 
-/// The row of a key.
+/// A Redis key as it is stored in its row: the value, the expiry and other metadata.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "StoredKey")]
 pub struct StoredKey {
@@ -159,7 +160,8 @@ pub struct StoredKey {
     /// The time of the key's entry in the expiry index, at which the sweep visits it.
     pub(crate) due: Option<UnixMs>,
     pub(super) pages: Option<Box<PagesHead>>,
-    /// The full name, if the row key contains only its digest.
+    /// The Redis key's full name. It is only set for a long name, of which the row key contains
+    /// just a digest.
     pub(super) long_name: Option<Bytes>,
 }
 
@@ -167,7 +169,8 @@ pub struct StoredKey {
 /// and the index of the key among the keys that this command changed.
 pub(super) type PagesId = (Position, u64);
 
-/// The metadata of a paged collection, stored in its key's row.
+/// The metadata of a Redis collection that is split across several rows (pages). It is stored in
+/// the row of the collection's Redis key.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct PagesHead {
     pub(super) id: PagesId,
@@ -176,7 +179,7 @@ pub(super) struct PagesHead {
     pub(super) ordered: PageLink,
     /// The highest page number allocated so far.
     pub(super) last_page: u64,
-    /// The size as counted by [`KeyValue::bytes`].
+    /// The collection's size in bytes, calculated as in [`KeyValue::bytes`].
     pub(super) bytes: u64,
     pub(super) field_ends: Option<FieldEnds>,
 }
@@ -197,7 +200,8 @@ pub(super) struct FieldEnds {
     pub(super) last: Option<UnixMs>,
 }
 
-/// The stored key from which a draft loaded a paged collection.
+/// Identifies the stored Redis key, and its version, from which a draft loads the pages of a large
+/// collection.
 #[derive(Clone)]
 pub struct PagesOrigin {
     pub(super) name: Bytes,
@@ -235,7 +239,8 @@ impl StoredKey {
 pub struct KeyEnd {
     /// The first instant at which the key no longer exists.
     pub at: UnixMs,
-    /// The position of the command that set a relative expiry, or 0 if the client gave a timestamp.
+    /// The position of the command that set the expiry, if it was given as a duration. Zero if the
+    /// Redis client gave an absolute timestamp.
     pub set: Position,
 }
 
@@ -255,17 +260,17 @@ pub struct KeyOwner {
 }
 
 impl KeyOwner {
-    /// Creates the owner of a key whose name later logins may reuse.
+    /// Creates a key's owner, assuming that later logins may reuse the key's name.
     pub(super) fn new(subject: SubjectId, since: Position) -> Self {
         Self { subject, since, has_unique_name: false, closes_name: false }
     }
 
-    /// Returns the name under which the subject index lists the key.
+    /// Returns the digest of the owning subject, under which the subject index lists the Redis key.
     pub(crate) fn name(&self) -> NameDigest {
         NameDigest::from_subject(&self.subject)
     }
 
-    /// Returns the roots whose revocation removes the key.
+    /// Returns the roots of the Redis key. Revoking any of them removes the key.
     pub(crate) fn roots(&self) -> Roots<'_> {
         Roots {
             owner: RootsOwner::Record,

@@ -81,7 +81,8 @@ impl Runnable for SetCommand {
                 // Check the destination's type before moving anything.
                 keys.members(to, Set)?;
                 if is_member && from != to {
-                    // Add first, because only the addition can be refused.
+                    // Add the member to the destination before removing it from the source, because
+                    // only the addition can be refused.
                     keys.edit(to, Set, [member], |set| add(set, member))?;
                     keys.edit(from, Set, [], |set| set.remove(member))?;
                 }

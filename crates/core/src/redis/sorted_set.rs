@@ -20,8 +20,8 @@ type ScoredMembers = Vec<(Bytes, f64)>;
 /// The members that a range selects, in ascending score order.
 enum Selection {
     Ranks(Range<usize>),
-    /// The members that a range of names selects in a set with differing scores. They need not have
-    /// adjacent ranks, so they are listed individually.
+    /// The result of selecting a range of member names in a sorted set whose scores differ. Such
+    /// members need not be adjacent in score order, so they are listed individually.
     Scattered(ScoredMembers),
 }
 
@@ -52,13 +52,14 @@ fn ranks_between<T>(
     Ok(start..bound_rank(to, true)?.max(start))
 }
 
-/// Mirrors `indexes` to count from the other end if `reverse` is set.
+/// Converts a range that counts from the end of `len` members into a range that counts from the
+/// start, if `reverse` is set. Otherwise returns `indexes` unchanged.
 fn mirrored(indexes: Range<usize>, len: usize, reverse: bool) -> Range<usize> {
     if reverse { len - indexes.end..len - indexes.start } else { indexes }
 }
 
-/// Selects the members within `bounds`. `reverse` affects rank bounds, but not score or name
-/// bounds.
+/// Selects the members of a sorted set within `bounds`. If `reverse` is set, a range of ranks
+/// counts from the highest score. Ranges of scores or names ignore `reverse`.
 fn select(
     bounds: &SortedSpan,
     sorted: &Members<'_>,
@@ -118,7 +119,8 @@ impl Selection {
 
     fn remove(&self, sorted: &mut Members<'_>) -> Result<usize, CommandAbort> {
         let len = sorted.len()?;
-        // When most members are removed, rebuilding from the rest is cheaper.
+        // If more than half of the members are removed, it is cheaper to rebuild the sorted set
+        // from the remaining members.
         if let Self::Ranks(removed) = self
             && 2 * removed.len() > len
         {

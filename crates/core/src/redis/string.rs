@@ -19,7 +19,7 @@ impl Runnable for TextCommand {
             Self::GetMany { names } => {
                 let mut values = Vec::with_capacity(names.len());
                 for name in names {
-                    // Keys of other types count as missing.
+                    // `MGET` treats a key that is not a string as missing.
                     let text = keys.get(name)?.and_then(|key| key.value.text());
                     values.push(RedisAnswer::text(text));
                 }

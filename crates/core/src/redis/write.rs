@@ -32,8 +32,9 @@ use crate::tables::{RowsResult, TablesError};
 /// How late the sweep may visit an expired key. If a key's expiry is shortened by no more than
 /// this, its entry in the expiry index is not moved, which saves writes.
 const EXPIRY_SLACK: DurationMs = DurationMs::from_secs(1);
-/// Replaces [`EXPIRY_SLACK`] at levels without publish/subscribe. It can be longer, because no
-/// subscriber waits for expiry notifications there.
+/// How late the sweep may visit an expired key at levels without publish/subscribe. This can be
+/// longer than [`EXPIRY_SLACK`], because at those levels no subscriber waits for expiry
+/// notifications.
 const LEGACY_EXPIRY_SLACK: DurationMs = DurationMs::from_secs(60);
 /// The longest interval between sweep visits to a key that has an owner. A revocation is retained
 /// for much longer than this interval, but possibly not until the key expires. The visits remove a
@@ -69,7 +70,8 @@ pub(super) fn write_changes(
                 notify_removal(ctx, &row_key, old_head)?;
             }
 
-            // Detach the pages that are still in use, so that only unused pages are dropped.
+            // If a key still uses the old row's pages, remove them from `old_head`, so that
+            // `drop_pages` doesn't delete them.
             old_head.pages.take_if(|pages| retained_pages.contains(&pages.id));
             drop_pages(ctx, &row_key, old_head)?;
 
@@ -78,20 +80,21 @@ pub(super) fn write_changes(
                     // This is a logout. Also check the current rules, because the row may have been
                     // written before its rule got `names=unique`.
                     None => old_owner.closes_name |= KeyRules::new(rules, &name).closes_name(),
-                    // This is not a logout: a user who impersonates another user switches back
-                    // later.
+                    // The session switches to another user, as in an impersonation. This is not a
+                    // logout, because the session may switch back later.
                     Some(owner) if owner.subject != old_owner.subject => {
                         switches_user = true;
                         old_owner.closes_name = owner.closes_name;
                     }
-                    // The user stays the same, so the key name must not be blocked.
+                    // Only the owner's metadata changes, and the user stays the same. Later writes
+                    // to the key name must therefore not be blocked.
                     Some(owner) if *owner != *old_owner => old_owner.closes_name = false,
                     Some(_) => {}
                 }
             }
         }
 
-        // A change without a key is a deletion.
+        // If `key` is `None`, the commands have deleted the key, so remove its row.
         let Some(Key { value, collection, end, owner }) = key else {
             old_row
                 .zip(old_head)
@@ -160,11 +163,13 @@ fn next_visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
     [row.ends_at(), row.first_field_expiry(), revocation_check_at].into_iter().flatten().min()
 }
 
-/// Reschedules the sweep's visit to a key if the current one would be too late.
+/// Moves a key's entry in the expiry index to an earlier time, or creates the entry, if the sweep
+/// would otherwise visit the key too late.
 fn schedule(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
     let slack = if ctx.level >= Level::OF_PUBLISH { EXPIRY_SLACK } else { LEGACY_EXPIRY_SLACK };
-    // Don't reschedule a paged key that is already due. The sweep removes its expired fields in
-    // several visits, and an earlier time would move the key ahead of the other due rows.
+    // Don't reschedule a paged hash whose sweep visit is already due. Removing its expired fields
+    // can take several visits, and an earlier due time would put this key ahead of the other rows
+    // that wait for the sweep.
     let is_due = row.pages.is_some() && row.due.is_some_and(|due| due <= ctx.now);
     let is_earlier = |at: &UnixMs| !is_due && row.due.is_none_or(|due| due > at.plus(slack));
     let Some(at) = next_visit_at(row, ctx.now).filter(is_earlier) else { return Ok(()) };

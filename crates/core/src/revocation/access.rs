@@ -26,8 +26,9 @@ impl RevocationFacts for TenantRows<'_> {
 
     fn family(&self, family: FamilyId) -> RowsResult<Option<Mark>> {
         let Some(row) = self.tables.get(&keys::family(self.id(), family))? else {
-            // A family without a row may have left a denial when the sweep removed it, or a
-            // replayed code may have denied it before it was created.
+            // The family has no row, but a deny-list entry may exist for it. The sweep stores one
+            // when it removes a revoked family. So does the replay of an authorization code whose
+            // family was never created.
             let key = keys::denied_root(self.id(), Root::Family(family));
             if let Some(denied) = denial::in_force(*self, &key)? {
                 return Ok(Some(denied.mark(RevocationCause::Family)));
@@ -38,7 +39,8 @@ impl RevocationFacts for TenantRows<'_> {
         let row = family::read(self.tenant, family, &row)?;
         let suspended = row.suspended.clone().map(Suspended::by);
 
-        // Past the retention, return the denial that the sweep will store in place of the row.
+        // The family is past its retention, so the sweep may replace its row with a deny-list entry
+        // at any time. Return the same result as that entry would.
         if self.now >= row.forgotten_at() {
             let denied = outliving::denial(*self, Root::Family(family), row.idle_expires_at)?;
             let denied = denied.map(|denial| denial.mark(RevocationCause::Family));
@@ -101,7 +103,8 @@ impl RevocationFacts for TenantRows<'_> {
     }
 
     fn cutoff_masks(&self) -> u16 {
-        // A restore counts as a tenant-wide cutoff, which has mask 0 and therefore the lowest bit.
+        // The restore of a backup counts as a tenant-wide cutoff. Such a cutoff has mask 0, so it
+        // is represented by bit 0 of the result.
         let has_revoking_restore = self
             .tenant
             .restored
@@ -120,7 +123,8 @@ impl RevocationFacts for TenantRows<'_> {
         let cause = RevocationCause::Cutoff;
         let cutoff = revocation::cutoff_mark(*self, &key, cause, claims)?;
 
-        // A restore counts as a tenant-wide cutoff (mask 0). The newer of the two revokes more.
+        // The restore of a backup counts as a tenant-wide cutoff (mask 0). If the tenant has both a
+        // restore and such a cutoff, return the newer one, which revokes more tokens.
         let restored = self.tenant.restored.as_ref().filter(|restore| mask == 0 && !restore.kept);
         let restored = restored.map(|restored| Mark::from(&restored.to_revocation()));
         Ok(cutoff.into_iter().chain(restored).max_by_key(|mark| mark.position))

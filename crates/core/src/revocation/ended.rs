@@ -24,9 +24,9 @@ pub(crate) fn has_streams(ctx: &Context<'_>, id: &TenantId) -> RowsResult<bool> 
     Ok(ctx.level >= Level::OF_SIGNALS && !ctx.tables.scan(&from, &to, 1)?.is_empty())
 }
 
-/// Flags the next change in the feed as the revocation of a login that had already ended. Either
-/// another revocation came first, or the login and all its access tokens had expired.
-/// `clients_know` means that the login's OAuth clients need no further logout event.
+/// Adds a marker to the revocation feed, which means that the next change revokes a login that had
+/// already ended. The login had either been revoked before, or had expired together with all its
+/// access tokens. `clients_know` means that the login's OAuth clients need no further logout event.
 pub(crate) fn record_already_ended(ctx: &mut Context<'_>, id: &TenantId, clients_know: bool) {
     ctx.changes.push((id.clone(), Change::WasOver { clients_know }));
 }
@@ -35,8 +35,8 @@ pub(crate) fn record_already_ended(ctx: &mut Context<'_>, id: &TenantId, clients
 pub(super) enum EndedListing {
     /// A background scan lists the logins after the cutoff is written.
     Report { matching: Box<Criteria>, has_exceptions: bool },
-    /// A limited number of logins that were active before the cutoff. They are checked again
-    /// afterwards, to see which of them it revoked.
+    /// Holds a limited number of logins that were active before the cutoff was written. They are
+    /// checked again after the write, to find those that the cutoff revoked.
     Limited(Ended),
 }
 
@@ -61,7 +61,8 @@ pub(super) fn prepare_listing(
     let rows = ctx.tenant_rows(tenant);
     let max = limits::ENDED_MAX;
     let (sessions, more) = match matching {
-        // Sessions have no client.
+        // A cutoff that names an OAuth client ends no session, because sessions don't belong to a
+        // client.
         Criteria { client: Some(_), .. } => (Vec::new(), false),
         Criteria { session: Some(session), .. } => {
             let is_live = session::is_live(rows, session)?;
@@ -72,8 +73,9 @@ pub(super) fn prepare_listing(
         _ => (Vec::new(), has_exceptions),
     };
 
-    // If the list is truncated, name the subject to stand for the remaining sessions. That is only
-    // correct if the cutoff revokes all sessions of the subject.
+    // If the list of sessions is truncated, add the subject to it, which signals that all the
+    // subject's other sessions have ended, too. That is only correct if the cutoff revokes all of
+    // them.
     let revokes_all_sessions = !has_exceptions && matching.device.is_none();
     let subject = matching.subject.clone().filter(|_| more && revokes_all_sessions);
     let mut ended =

@@ -21,8 +21,8 @@ use crate::rows::keys;
 use crate::session::SessionRow;
 use crate::tables::{ReadTables, RowsResult};
 
-/// The index state of a family that a token exchange created. The row is removed once the family's
-/// revocation has been written to the feed.
+/// Records under which ancestor roots a family from a token exchange is indexed. The row is removed
+/// once the family's revocation has been written to the revocation feed.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Exchange {
     /// The digests of the ancestors' roots, under which the family is indexed. They are needed to
@@ -56,7 +56,8 @@ impl AncestorRoot<'_> {
         KeyDigest(*digest.first_chunk().expect("a SHA-256 digest is longer than 16 bytes"))
     }
 
-    /// Returns the prefix of the index entries of this root.
+    /// Returns the key prefix under which the token exchange index lists the families that descend
+    /// from this root.
     pub(super) fn prefix(self, id: &TenantId) -> Vec<u8> {
         // Build an entry's key with a placeholder family id, and cut that id off.
         let mut key = keys::exchange_index(id, &self.digest(), &KeyDigest([0; 16]));
@@ -84,7 +85,8 @@ fn for_each_ancestor(
         let Some(bytes) = tables.get(&keys::family(id, parent))? else { break };
         let ancestor = FamilyRow::decode(&bytes)?;
 
-        // A family created after its child is a different family that reuses the id.
+        // A real ancestor is older than its child. If this family is newer, it is an unrelated
+        // family that reuses the ancestor's id.
         if ancestor.created > child_created {
             break;
         }
@@ -96,7 +98,7 @@ fn for_each_ancestor(
     Ok(())
 }
 
-/// Adds a family to the index if it has a parent and is not indexed yet.
+/// Adds a family to the token exchange index, if the family has a parent and is not indexed yet.
 pub(crate) fn insert(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -140,7 +142,7 @@ pub(crate) fn insert(
     ctx.write(key(id, family), &Exchange { roots, is_suspended: false })
 }
 
-/// Removes a family from the index, if the index contains it.
+/// Removes a family from the token exchange index, if the index contains it.
 pub(crate) fn remove(
     ctx: &mut Context<'_>,
     id: &TenantId,

@@ -36,7 +36,8 @@ pub use jeton_types::feed::{Change, Ended, FeedEntry, Horizon};
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FeedRow {
     pub(crate) at: UnixMs,
-    /// When all access tokens that were issued before this entry have expired.
+    /// The time by which all access tokens that were issued before this feed entry will have
+    /// expired.
     pub(crate) until: UnixMs,
     pub(crate) changes: Vec<Change>,
 }
@@ -107,9 +108,9 @@ pub fn reaches_back_to(at: UnixMs, now: UnixMs) -> bool {
     !is_undone(at, now) && !at.passed(limits::FEED_RETENTION, now)
 }
 
-/// Returns whether a reader's last received time `at` is so far ahead of `now` that the clock must
-/// have been set back. Such a reader may have discarded revocations as expired that are still in
-/// force.
+/// Returns whether the cluster's clock must have been set back, because the last time that a feed
+/// reader received (`at`) is far ahead of `now`. Such a reader may have discarded revocations that
+/// are still in force, because they appeared expired.
 #[must_use]
 pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
     at > now.plus(clock::JUMP_DOUBT_PERIOD)
@@ -123,13 +124,14 @@ pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
 #[derive(Debug, Clone, Copy)]
 pub struct FeedClock {
     now: UnixMs,
-    /// The size of the clock jump that may still be undone.
+    /// How far the clock has recently jumped forward, as long as that jump may still be undone.
+    /// Otherwise zero.
     unconfirmed_jump: DurationMs,
     set_back_at: Option<Position>,
 }
 
 impl FeedClock {
-    /// Reads the feed clock from the state.
+    /// Reads the cluster's time, and any recent jump or correction of its clock, from the state.
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
@@ -144,7 +146,8 @@ impl FeedClock {
         self.now.minus(self.unconfirmed_jump)
     }
 
-    /// Returns the later of this clock and the reader's time `seen`, minus any unconfirmed jump.
+    /// Takes the later of the cluster's time and the reader's time `seen`, and returns it after
+    /// subtracting any forward clock jump that may still be undone.
     #[must_use]
     pub fn confirmed_now_after(&self, seen: UnixMs) -> UnixMs {
         self.now.max(seen).minus(self.unconfirmed_jump)
@@ -167,7 +170,8 @@ impl FeedClock {
     }
 }
 
-/// Returns up to `rows_max` entries after `after`, in order.
+/// Returns up to `rows_max` entries of a tenant's revocation feed that follow the position `after`,
+/// oldest first.
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
@@ -195,9 +199,9 @@ pub fn entries(
 /// The reader must finish within [`limits::FEED_RETENTION`].
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    /// The position and time at which the first part was read. All parts use this time to skip
-    /// expired entries. With a later time, the snapshot could contain a suspension but skip the
-    /// entry that lifts it.
+    /// The position and time at which the snapshot's first part was read. All parts use this same
+    /// time to decide which feed entries have expired. Otherwise an early part could contain a
+    /// suspension, while a later part skips the entry that lifts it.
     start: Option<(Position, UnixMs)>,
     /// The cursor of the scan over suspensions.
     cursor: Option<Vec<u8>>,

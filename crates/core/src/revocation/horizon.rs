@@ -22,17 +22,18 @@ use crate::rows::meta::Meta;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::Tenant;
 
-/// The point up to which the sweep has truncated a tenant's feed. Updated with each removal.
+/// The point up to which the sweep has truncated a tenant's revocation feed. It is updated whenever
+/// the sweep removes a feed entry.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct FeedStart {
     /// The position of the newest feed entry that was removed. `removed_at` is that entry's time.
     pub(crate) removed: Position,
     pub(crate) removed_at: UnixMs,
-    /// Removals are only tracked for entries since this time. An earlier release may have removed
-    /// older entries without recording that.
+    /// The time from which the removal of feed entries is tracked. An earlier release may have
+    /// removed entries from before this time without recording it.
     pub(crate) recorded_since: UnixMs,
-    /// The position up to which all streams had received the feed, when that was last checked
-    /// (`checked_at`).
+    /// The position up to which all streams had received the revocation feed at the time
+    /// `checked_at`.
     pub(crate) delivered: Position,
     pub(crate) checked_at: UnixMs,
 }
@@ -43,7 +44,8 @@ impl FeedStart {
     }
 }
 
-/// Starts tracking feed removals for a tenant that an earlier release created.
+/// Starts recording which feed entries the sweep removes, for a tenant that an earlier release
+/// created.
 pub(super) fn begin_recording(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
     let recorded_since = ctx.now.minus(limits::FEED_RETENTION);
     ctx.write(keys::feed_start(id), &FeedStart { recorded_since, ..FeedStart::default() })
@@ -88,8 +90,9 @@ impl HorizonCursor {
             self.search(tables, id, meta.position, now)?;
         }
 
-        // Revocations write no event for a login whose tokens should all have expired. So a view
-        // can't check a token that is older than the maximum token lifetime, either.
+        // The horizon must also exclude tokens that are older than the maximum access token
+        // lifetime. Revocations write no event for a login whose tokens should all have expired, so
+        // a view can't know whether such an old token is revoked.
         let ttl = Tenant::load(tables, id)?
             .filter(|tenant| tenant.older_tokens_until <= now)
             .map_or(limits::ACCESS_TTL_MAX, |tenant| tenant.settings.access_ttl_max);

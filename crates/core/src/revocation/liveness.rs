@@ -16,8 +16,8 @@ pub(crate) enum Liveness {
     Gone,
     /// The login or one of its roots is revoked.
     Revoked(RevokedBy),
-    /// The login or one of its roots is suspended. A suspension can be lifted, so it doesn't start
-    /// the retention period after which the login is removed.
+    /// The login or one of its roots is suspended. Unlike a revocation, a suspension can be lifted,
+    /// so it does not lead to the login's removal after the retention period.
     Suspended(RevokedBy),
     /// The login's absolute or idle lifetime has ended.
     Expired { absolute: UnixMs, idle: UnixMs },

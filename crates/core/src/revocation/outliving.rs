@@ -27,17 +27,18 @@ fn last_issued_at(ended_at: UnixMs) -> UnixMs {
     ended_at.plus(limits::REQUEST_TTL)
 }
 
-/// Returns the later of `ended_at` and the time of `mark`, which is the revocation stored in the
-/// login's own row.
+/// Returns when a login last ended: at `ended_at`, or at the time of `mark` if that is later.
+/// `mark` is the revocation stored in the login's own row.
 pub(crate) fn last_end(mark: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
     mark.map_or(ended_at, |by| by.at.max(ended_at))
 }
 
-/// Returns until when the sweep must keep a login beyond its retention, because its access tokens
-/// may still be valid. Returns `None` if no extension is needed.
+/// Returns the time until which an ended login must be kept beyond its normal retention, because
+/// its access tokens may still be valid. Returns `None` if the normal retention is enough.
 ///
-/// `mark` is the revocation stored in the login's own row. If it is later than `ended_at`, the
-/// login is kept as long as views remember that revocation, so that no new login gets the same id.
+/// `mark` is the revocation stored in the login's own row. If that revocation came after
+/// `ended_at`, the login is kept as long as views remember the revocation, so that no new login
+/// gets the same id.
 pub(crate) fn retained_until(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -58,9 +59,10 @@ pub(crate) fn retained_until(
     Ok(until.filter(|until| ctx.now < *until))
 }
 
-/// Returns the tenant's rows for use by a revocation. Their `now` is moved back far enough that
-/// every login whose access tokens may still be valid appears to be within its retention. It is
-/// only earlier than the real time if access tokens are long-lived or the clock has jumped.
+/// Returns a reader of the tenant's rows in which a revocation finds every login whose access
+/// tokens may still be valid, even a login that is past its retention. To achieve that, the
+/// reader's `now` is moved into the past. It differs from the real time only if access tokens are
+/// long-lived or the clock has jumped.
 pub(crate) fn revocable_rows<'a>(
     ctx: &'a Context<'_>,
     tenant: &'a Tenant,
@@ -98,7 +100,8 @@ pub(crate) fn is_id_reserved(
         return Ok(clock::earliest_time(ctx)? < tenant.tokens_expired_at(last_issued_at(ended_at)));
     }
 
-    // Skip the lookup if no access token outlives the retention, as in most tenants.
+    // Skip the deny-list lookup if access tokens expire sooner than an ended login's row is
+    // removed, as is the case in most tenants.
     let may_be_denied = ctx.now < tenant.latest_token_expiry(ctx.now.minus(limits::RETENTION));
     Ok(may_be_denied
         && denial::in_force(ctx.tenant_rows(tenant), &keys::denied_root(&tenant.id, root))?

@@ -52,7 +52,7 @@ pub(crate) struct Predicate {
     /// Identifies the sweep pass that processes this predicate. Predicates can share a pass, and
     /// this is the position of the oldest among them. `None` until the pass starts.
     pub(super) walk: Option<Position>,
-    /// The kind of rows that the sweep is currently scanning.
+    /// Whether the predicate's sweep is scanning families, is scanning sessions, or has finished.
     pub(super) stage: Stage,
     /// The sweep's cursor: the last row key that it visited in the current stage.
     pub(super) after: Option<Vec<u8>>,
@@ -61,7 +61,7 @@ pub(crate) struct Predicate {
     ignores_ports: bool,
 }
 
-/// The stages of a sweep, in order.
+/// The stages of a predicate's sweep, in the order in which they run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stage {
     Families,
@@ -79,7 +79,7 @@ pub(crate) struct MatchedFields<'a> {
     pub(crate) ip: Option<&'a str>,
     pub(crate) attributes: &'a [(Arc<str>, Arc<str>)],
     pub(crate) created_at: UnixMs,
-    /// Position of the last change to these fields.
+    /// The position at which the login's IP address or attributes were last written.
     pub(crate) written: Position,
 }
 
@@ -142,7 +142,8 @@ impl Predicate {
         self.progress.done_at.unwrap_or(self.at).plus(limits::RETENTION)
     }
 
-    /// Returns the name under which the subject index lists the predicate after its sweep.
+    /// Returns the digest of the subject in the predicate's criteria, if any. Once the predicate's
+    /// sweep has finished, the subject index lists the predicate under this digest.
     pub(crate) fn name(&self) -> Option<NameDigest> {
         self.matching.subject.as_ref().map(NameDigest::from_subject)
     }
@@ -245,7 +246,8 @@ fn find(
     Err(Refusal::too_costly().into())
 }
 
-/// Creates a predicate. The caller has checked that the tenant may have another one.
+/// Creates a predicate. The caller must have checked that the tenant is below its limit of active
+/// predicates.
 pub(super) fn begin(
     ctx: &mut Context<'_>,
     tenant: &Tenant,

@@ -50,7 +50,8 @@ pub(super) fn save(
     Ok(Some(series))
 }
 
-/// Returns the cutoff at a position: `newest` itself, or one that it has replaced.
+/// Returns the cutoff that was written at `position`. Searches `newest`, and the archived cutoffs
+/// that `newest` has replaced.
 pub(super) fn find_at(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -85,7 +86,8 @@ pub(super) fn first_to_revoke(
     let mut low = compared.0 + 1;
     let mut high = newest.position.0;
     let mut first = newest;
-    // Start at the lower bound, because most cutoffs have no exceptions.
+    // Begin the binary search at the lower bound instead of the middle. Most cutoffs exempt no
+    // login, so the oldest candidate is usually the result.
     let mut search_from = low;
     while low < high && !tables.is_spent() {
         // Read the first archived cutoff in `search_from..high`.

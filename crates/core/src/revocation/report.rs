@@ -29,8 +29,9 @@ use crate::tables::{Pages, ReadTables, RowsResult};
 use crate::tenant::Tenant;
 use crate::{family, session};
 
-/// The value of `SweepRevocation::revocation` that continues a tenant's reports instead of a
-/// predicate's sweep. No predicate can have position 0.
+/// A special value of `SweepRevocation::revocation`. With it, the command continues the tenant's
+/// scans for ended logins instead of sweeping a predicate. It is unambiguous because no predicate
+/// can have position 0.
 pub(crate) const SWEEP_SENTINEL: Position = Position(0);
 /// The most rows that the revoking command scans itself before it leaves the rest to the sweep. The
 /// limit applies separately to the reports for views and for receivers.
@@ -38,8 +39,8 @@ const FIRST_STEP_ROWS: usize = 256;
 /// The number of rows read per batch. It is small because rows may be large.
 const SCAN_BATCH_ROWS: usize = 32;
 
-/// The reason for scanning a revocation's logins. The sweep continues unfinished reports in the
-/// order of these variants.
+/// The reason for scanning the logins that a revocation has ended. If several scans are unfinished,
+/// the sweep continues them in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Purpose {
     /// Lists the revoked logins that a view can't identify from a token's claims. Views are stale
@@ -47,11 +48,12 @@ enum Purpose {
     Views,
     /// Lists the revoked sessions, so that their clients receive back-channel logouts.
     Logouts,
-    /// Lists the sessions and families that a cutoff with exceptions revoked. Besides the logouts,
-    /// receivers get one event per login instead of one event for the cutoff.
+    /// Lists the sessions and families that were revoked by a cutoff which exempts some logins.
+    /// Receivers then get one event per revoked login instead of one event for the cutoff, in
+    /// addition to the back-channel logouts.
     Events,
-    /// Runs after an upgrade: adds existing logins to the indexes that earlier releases lacked, and
-    /// reports those that are already revoked to views.
+    /// A scan after an upgrade. It adds existing logins to the indexes that earlier releases
+    /// lacked, and notifies views of those logins that are already revoked.
     Backfill,
 }
 
@@ -62,19 +64,20 @@ struct RevocationSpan {
     last: Position,
 }
 
-/// An unfinished scan that writes to the feed which logins a revocation has ended.
+/// An unfinished scan that finds the logins ended by a revocation, and lists them in the revocation
+/// feed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PendingReport {
     purpose: Purpose,
     /// The row key prefix to scan. It covers either the logins' rows or their entries in an index.
     prefix: Vec<u8>,
-    /// The last visited key.
+    /// The scan's cursor: the last row key that it has visited.
     after: Option<Vec<u8>>,
     span: RevocationSpan,
-    /// The revocations that needed the same scan while it was already running. One further pass
-    /// handles all of them, so that reports don't pile up.
+    /// The revocations that arrived while this scan was running, and that need the same rows
+    /// scanned. One further pass handles all of them together, so that scans don't pile up.
     next_span: Option<RevocationSpan>,
-    /// When the current pass began.
+    /// When the current pass over the rows under `prefix` began.
     pub(crate) at: UnixMs,
 }
 
@@ -89,13 +92,15 @@ impl PendingReport {
         keys::report(id, self.purpose as u64, &KeyDigest(digest))
     }
 
-    /// Returns whether this report covers the revocation at this position.
+    /// Returns whether this scan is responsible for listing the logins that were revoked at the
+    /// position `revocation`.
     fn covers(&self, revocation: Position) -> bool {
         self.purpose == Purpose::Backfill
             || (self.span.first..=self.span.last).contains(&revocation)
     }
 
-    /// Visits the next rows, and deducts them from `rows_left`. Returns whether the pass has ended.
+    /// Continues the scan for up to `rows_left` rows, and subtracts the number of visited rows from
+    /// `rows_left`. Returns whether the scan has reached its end.
     fn advance(
         &mut self,
         ctx: &mut Context<'_>,
@@ -128,7 +133,8 @@ fn is_step_budget_spent(ctx: &Context<'_>) -> bool {
     ctx.tables.budget().is_some_and(|budget| budget.spent() > Work::STEP)
 }
 
-/// Starts a report for each prefix, and saves any report that doesn't finish immediately.
+/// Starts one scan for ended logins under each row key prefix. A scan that doesn't finish within
+/// this command is saved, so that the sweep continues it.
 fn begin(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -142,7 +148,8 @@ fn begin(
         let mut report = PendingReport::new(ctx, purpose, prefix);
         let key = report.key(id);
         if let Some(mut running) = read_row::<PendingReport>(ctx.tables, &key)? {
-            // The same scan is already running, so queue this revocation for its next pass.
+            // A scan of the same rows is already running for an earlier revocation. Queue this
+            // revocation for that scan's next pass.
             running.next_span.get_or_insert(report.span).last = ctx.position;
             ctx.write(key, &running)?;
         } else if !report.advance(ctx, &tenant, &mut rows_left)? {
@@ -174,7 +181,8 @@ fn family_prefix(id: &TenantId, matching: &Criteria) -> Vec<u8> {
         .unwrap_or_else(|| keys::tenant_range(kind::FAMILY, id).0)
 }
 
-/// Reports the logins that the current command's cutoff ended to stream receivers.
+/// Starts the scans that notify stream receivers of each login that the current command's cutoff
+/// has ended.
 pub(super) fn start_for_receivers(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -183,7 +191,8 @@ pub(super) fn start_for_receivers(
 ) -> RowsResult<()> {
     let mut prefixes = Vec::from_iter(session_prefix(id, matching));
 
-    // The index by device is incomplete until its backfill has finished. Scan all sessions then.
+    // After an upgrade, the index of sessions by device is incomplete until its backfill has
+    // finished. While the backfill is pending, scan all sessions instead.
     if prefixes.first().is_some_and(|prefix| prefix[0] == kind::DEVICE_SESSION) {
         let all_sessions = keys::tenant_range(kind::SESSION, id).0;
         let backfill = PendingReport::new(ctx, Purpose::Backfill, all_sessions);
@@ -200,10 +209,12 @@ pub(super) fn start_for_receivers(
     begin(ctx, id, Purpose::Events, prefixes)
 }
 
-/// Starts reports for the logins that the current command affects indirectly, through their device
-/// or an ancestor. A view can't identify those logins from a token's claims.
+/// Starts scans that add to the revocation feed the logins which the current command affects
+/// indirectly: through their device, or through an ancestor in a token exchange. A view can't
+/// identify those logins from a token's claims.
 pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
-    // A command revokes in only one tenant.
+    // All changes of one command belong to the same tenant, so take the tenant from the first
+    // change.
     let Some((id, _)) = ctx.changes.first().filter(|_| ctx.level >= Level::OF_COMPLETE_FEED) else {
         return Ok(());
     };
@@ -256,8 +267,9 @@ fn descendant_prefixes(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
         }
         Change::Cutoff { device: Some(device), .. } => AncestorRoot::Device(device),
         Change::Cutoff { client: Some(client), .. } => AncestorRoot::Client(client),
-        // A view already denies all tokens after a tenant-wide cutoff, except those of spared
-        // sessions. So only the families of those sessions need to be checked.
+        // This cutoff revokes the whole tenant. A view then denies all older tokens by itself,
+        // except those of the sessions that the cutoff exempts. So only the families of those
+        // sessions need to be scanned.
         Change::Cutoff { except, .. } => {
             let names = except.sessions.iter().map(|session| [session.as_str()]);
             return names.map(|name| keys::family_index(id, keys::index::SESSION, &name)).collect();
@@ -282,8 +294,9 @@ fn has_rows(tables: &dyn ReadTables, kind: u8, id: &TenantId) -> RowsResult<bool
     Ok(!tables.scan(&from, &to, 1)?.is_empty())
 }
 
-/// Schedules a backfill report for the existing logins of every tenant, and starts tracking feed
-/// removals for tenants with streams. Called when [`Level::OF_COMPLETE_FEED`] comes into force.
+/// Schedules scans that add every tenant's existing logins to the new indexes. For tenants with
+/// streams, also starts recording which feed entries the sweep removes. Called when
+/// [`Level::OF_COMPLETE_FEED`] comes into force.
 pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
     let mut tenants = Pages::new(keys::all(kind::TENANT), SCAN_BATCH_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
@@ -307,14 +320,14 @@ pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
     Ok(())
 }
 
-/// Returns the report that the sweep continues next.
+/// Returns the tenant's unfinished scan for ended logins that the sweep must continue next, if any.
 fn next_pending(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<PendingReport>> {
     let (from, to) = keys::tenant_range(kind::REPORT, id);
     tables.scan(&from, &to, 1)?.first().map(|(_, row)| decode_row(row)).transpose()
 }
 
-/// Returns the start time of an unfinished report that keeps views stale, or `None` if there is
-/// none.
+/// Returns the start time of an unfinished scan for the revoked logins that views must receive, or
+/// `None` if there is no such scan. Views are stale until the scan finishes.
 pub(super) fn views_pending_since(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -323,7 +336,8 @@ pub(super) fn views_pending_since(
     Ok(for_views.map(|report| report.at))
 }
 
-/// Continues the tenant's unfinished reports, and visits at most `rows_max` rows.
+/// Continues the tenant's unfinished reports (the scans that add ended logins to the revocation
+/// feed), and visits at most `rows_max` rows.
 pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outcome {
     let tenant = ctx.tenant(id)?;
     let mut rows_left = rows_max as usize;
@@ -331,8 +345,9 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
         && let Some(mut report) = next_pending(ctx.tables, id)?
     {
         let key = report.key(id);
-        // Save an unfinished report, restart a finished one for its queued revocations, or else
-        // remove it. The reports of a deleted tenant count as finished without a scan.
+        // If the scan is unfinished, save its progress. If it has finished but further revocations
+        // are queued, restart it for them. Otherwise remove its row. For a deleted tenant, the scan
+        // counts as finished immediately.
         if let Some(tenant) = &tenant
             && !report.advance(ctx, tenant, &mut rows_left)?
         {
@@ -348,12 +363,13 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
     if !ctx.changes.is_empty() {
         ctx.event(id, None, EventKind::EndsReported);
     }
-    // Don't start further reports for these changes. The exchange index lists all descendants of a
-    // root, so this scan has also covered the children of each reported family.
+    // Write the changes without starting further scans for the descendants of the reported
+    // families. The token exchange index lists descendants at every depth, so this scan has covered
+    // them already.
     feed::write_changes(ctx)?;
 
-    // If the budget ran out, report fewer rows than were requested. The leader then waits longer
-    // before the next step, which limits the load that large rows cause.
+    // If the budget ran out, make `visited` smaller than `rows_max`. The leader then waits longer
+    // before it proposes the next sweep step, which limits the load that large rows cause.
     let visited = rows_max - (rows_left as u32).max(u32::from(is_step_budget_spent(ctx)));
     Ok(Done::Swept { visited, reclaimed: 0, more: next_pending(ctx.tables, id)?.is_some() })
 }

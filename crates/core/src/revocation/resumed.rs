@@ -37,7 +37,8 @@ pub(super) fn record_resumption(
     history.push(Interruption { from: since, to: ctx.now });
     expiry::write(ctx, key(id, target), &history, forgotten_at(&history))?;
 
-    // Record in the tenant's row that this kind of root has suspensions to look up.
+    // Set the bit for this kind of root in the tenant's row. Past suspensions are only looked up
+    // for the kinds whose bit is set.
     let suspensions = tenant.suspensions | kind_and_name(target).0;
     if suspensions != tenant.suspensions {
         tenant::store(ctx, id, &TenantRow { suspensions, ..tenant.row.clone() })?;

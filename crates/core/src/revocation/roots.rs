@@ -31,27 +31,28 @@ use crate::{family, session};
 /// that is set revokes the owner. The tenant is always an implicit root.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Roots<'a> {
-    /// The kind of object that has these roots.
+    /// Whether these roots belong to a family, a session or a record.
     pub(crate) owner: RootsOwner,
     pub(crate) subject: Option<&'a SubjectId>,
     pub(crate) client: Option<&'a ClientId>,
     pub(crate) device: Option<&'a DeviceId>,
-    /// The session that the owner is bound to.
+    /// The session to which the family or record is bound.
     pub(crate) session: Option<&'a SessionId>,
-    /// The family that created the owner, or that the owner was created for. If the owner is a
-    /// family, this is its parent in a token exchange.
+    /// For a record: the family that created it, or for which it was created. For a family: its
+    /// parent in a token exchange.
     pub(crate) family: Option<FamilyId>,
     pub(crate) grant: Option<&'a GrantId>,
-    /// The oldest position that the owner derives from. Cutoffs are compared with it.
+    /// The origin of the family, session or record: the oldest position that it derives from. Only
+    /// cutoffs with a later position revoke it.
     pub(crate) origin: Position,
-    /// The position of the owner's creation. A session or family that is created after this
-    /// position is not a root of the owner, even if it reuses a root's id.
+    /// The position at which the family, session or record with these roots was created. A session
+    /// or family that is created later is never one of its roots, even if it reuses a root's id.
     pub(crate) created: Position,
     /// Position at which the user's credentials were checked, if known. `RequireReauthentication`
     /// is compared with it.
     pub(crate) authenticated_at: Option<Position>,
-    /// Whether a restore from a backup revokes the owner. True for families and sessions. Records
-    /// have a separate rule, since some are permanent.
+    /// Whether a restore from a backup revokes the object that has these roots. True for families
+    /// and sessions. Records have a separate rule, because some records are permanent.
     pub(crate) is_revoked_by_restore: bool,
 }
 
@@ -71,12 +72,13 @@ pub(crate) enum RootsOwner {
 }
 
 impl Roots<'_> {
-    /// Returns the position that the cutoff with this mask is compared with; `None` if that cutoff
-    /// doesn't apply.
+    /// Returns the origin to compare with a cutoff's position, or `None` if the cutoff can't apply.
+    /// `mask` specifies which kinds of roots the cutoff names; 0 means the whole tenant.
     pub(crate) fn origin_for(&self, mask: u8) -> Option<Position> {
         match self.owner {
             RootsOwner::KeptRecord { whole_tenant } if mask == 0 => {
-                // Compare from just before that revocation, so that earlier logouts don't match.
+                // Use the position just before the revocation of the whole tenant. That revocation
+                // then applies to the record, but earlier logouts of all users don't.
                 (self.origin < whole_tenant).then(|| Position(whole_tenant.0 - 1))
             }
             _ => Some(self.origin),
@@ -136,7 +138,7 @@ fn family_ended_by(
     family: FamilyId,
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {
-    // An expiry is represented as a revocation without a position.
+    // Represent a family's expiry as a revocation at position 0, because no command caused it.
     let expiry_at = |at| RevokedBy {
         cause: RevocationCause::Family,
         position: Position::default(),

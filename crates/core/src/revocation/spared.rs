@@ -59,7 +59,8 @@ impl Spared {
         let mut partly_revoked = Vec::new();
         let mut carried_over = Vec::new();
 
-        // Resolve the sessions first, because a family depends on whether its session is spared.
+        // Process the sessions first, because whether a family can be spared depends on whether its
+        // session is spared.
         for name in &except.sessions {
             let Some(loaded) = session::load(rows, name)? else { continue };
             if loaded.ended(now).is_some() || spared.has_session(name) {
@@ -71,8 +72,9 @@ impl Spared {
                 authenticated_at < cutoff.position && !cutoff.spared.has_session(name)
             }) {
                 None => spared.sessions.push((name.clone(), loaded.row.created)),
-                // The earlier cutoff revoked part of this session, such as one client's families,
-                // which must not become active again. Carry over only the families that it spared.
+                // The cutoff that is being replaced revoked part of this session, such as one
+                // client's families. Sparing the whole session would reactivate that part. So spare
+                // only the families that the earlier cutoff spared, too.
                 Some(earlier_cutoff) => {
                     partly_revoked.push(name);
                     carried_over =
@@ -87,8 +89,9 @@ impl Spared {
                 loaded.row.session.as_ref().is_some_and(|bound| partly_revoked.contains(&bound));
             let is_full = spared.families.len() + spared.sessions.len() >= limits::EXCEPTIONS_MAX;
 
-            // A family that is only carried over must belong to a partly revoked session, and must
-            // fit within the limit.
+            // Families beyond `except.families` come from the exceptions of the replaced cutoff.
+            // Keep such a family only if it belongs to a partly revoked session, and the limit on
+            // exceptions has not been reached.
             if index >= except.families.len() && (!in_partly_revoked || is_full) {
                 continue;
             }
@@ -113,7 +116,8 @@ impl Spared {
             }
         }
 
-        // Check the ancestors last, because an ancestor may itself be spared.
+        // A family from a token exchange can't be spared if one of its ancestors is revoked. Check
+        // this last, once it is known which ancestors are spared themselves.
         if level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS {
             for (family, _) in spared.families.clone() {
                 if spared.revokes_ancestor(rows, matching, family)? {
@@ -172,8 +176,9 @@ impl Spared {
             self.sessions.iter().any(|(session, created)| named(session) && accepts(*created))
         };
 
-        // Ids can be reused, so compare creation positions, too. A login must be exactly the spared
-        // one. A dependent login or record must not be older than its spared root.
+        // Ids can be reused, so compare creation positions, too. A family or session is itself
+        // exempt only if it has the recorded creation position. It, or a record, is exempt through
+        // a root only if that root already existed when it was created.
         let is_same_login = |created| created == roots.created;
         let existed_at_creation = |created: Position| created <= roots.created;
         match roots.owner {

@@ -34,7 +34,7 @@ pub(crate) struct Suspended {
 }
 
 impl Suspended {
-    /// Returns the suspension in the form that refusals contain.
+    /// Converts the suspension to the [`RevokedBy`] that a refusal reports as its cause.
     pub(crate) fn by(self) -> RevokedBy {
         let Self { position, at, reason } = self;
         RevokedBy { cause: RevocationCause::Suspension, position, at, reason }
@@ -112,7 +112,8 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
     Ok(Done::Resumed { already: false })
 }
 
-/// Returns whether a subject, a client or the tenant has a suspension of its own.
+/// Returns whether this subject, client or tenant is itself suspended. Suspensions of other roots
+/// are ignored.
 pub(crate) fn has_row(
     tables: &dyn ReadTables,
     id: &TenantId,

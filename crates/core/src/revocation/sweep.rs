@@ -33,11 +33,12 @@ use crate::{limits, revocation};
 /// The number of rows read per batch. Rows may be large, and the budget may run out mid-batch.
 const SCAN_BATCH_ROWS: usize = 64;
 
-/// The source of the rows that a predicate may match.
+/// Selects which rows to scan for the logins that a predicate may match: all rows, or a range of an
+/// index.
 pub(crate) enum Candidates {
     /// All rows of the tenant.
     All,
-    /// The logins that an index lists under this key prefix.
+    /// Scan only the logins whose index entries start with this key prefix.
     Index(Vec<u8>),
 }
 
@@ -54,7 +55,8 @@ impl Candidates {
         subject.map_or(Self::All, |name| Self::Index(index(name)))
     }
 
-    /// Returns the key range of the remaining candidates of this kind after the cursor `after`.
+    /// Returns the range of row keys that remains to be scanned after the cursor `after`. For a
+    /// scan without an index, `kind` selects families or sessions.
     pub(crate) fn range(
         &self,
         id: &TenantId,
@@ -102,7 +104,8 @@ impl Candidates {
     }
 }
 
-/// Returns whether the criteria can match sessions, which have no client.
+/// Returns whether the criteria can match any session. Criteria that name an OAuth client can't,
+/// because a session doesn't belong to one client.
 pub(crate) fn can_match_sessions(matching: &Criteria) -> bool {
     matching.client.is_none()
 }
@@ -133,8 +136,8 @@ struct SweptPredicate {
     predicate: Predicate,
 }
 
-/// The predicates that share one sweep pass, oldest first. A full scan serves all predicates that
-/// were active when it started.
+/// The predicates that the sweep processes together in one pass over the rows, oldest first. A pass
+/// over all of a tenant's logins includes every predicate that was active when the pass started.
 struct SweepPass(Vec<SweptPredicate>);
 
 impl SweepPass {
@@ -150,7 +153,8 @@ impl SweepPass {
             return Ok(None);
         };
 
-        // Newer predicates can only share a full scan, and only if they join it at its start.
+        // Newer predicates join the oldest predicate's pass only if the pass scans all families,
+        // and only at the start of the pass.
         let is_starting = first.walk.is_none();
         let is_full_scan =
             matches!(Candidates::for_families(rows.id(), &first.matching), Candidates::All);
@@ -163,7 +167,7 @@ impl SweepPass {
         Ok(Some(Self(members)))
     }
 
-    /// Returns the oldest predicate, which determines the visited rows.
+    /// Returns the oldest predicate of this pass. Its criteria determine which rows the pass scans.
     fn oldest(&mut self) -> &mut Predicate {
         &mut self.0[0].predicate
     }
@@ -199,7 +203,8 @@ fn step(
         pass.record_scanned(scanned);
         marked += matched;
 
-        // A short batch with budget to spare means that this stage has no more rows.
+        // If the batch was not full although the budget is not exhausted, the current stage has no
+        // more rows.
         if scanned < batch_size && !ctx.tables.is_spent() {
             let needs_session_stage =
                 pass.0.iter().any(|member| can_match_sessions(&member.predicate.matching));

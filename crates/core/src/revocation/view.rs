@@ -18,7 +18,8 @@ use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
-/// The most index entries that are read to estimate the total number of candidate families.
+/// The maximum number of index entries to read when estimating how many families a revocation could
+/// match.
 const INDEX_COUNTED_MAX: usize = 100_000;
 
 /// Returns the status of the [`crate::command::Operation::RevokeWhere`] at the position
@@ -92,15 +93,17 @@ fn cutoff_view(
 pub struct DueSweep {
     /// The predicate's tenant.
     pub tenant: TenantId,
-    /// The position of the tenant's oldest active predicate, or zero if only reports of ended
-    /// logins are pending.
+    /// The position of the predicate to sweep next, which is the tenant's oldest active predicate.
+    /// Zero if the pending work is instead a scan that adds ended logins to the revocation feed.
     pub revocation: Position,
-    /// Whether the tenant has at least [`limits::PREDICATES_HIGH_WATERMARK`] active predicates. It
-    /// is then near its limit, at which new predicates are refused until a sweep finishes.
+    /// Whether the tenant has at least [`limits::PREDICATES_HIGH_WATERMARK`] active predicates,
+    /// which is close to the maximum. At the maximum, new predicates are refused until a sweep
+    /// finishes.
     pub crowded: bool,
 }
 
-/// Returns the next predicate to sweep, going round-robin through the tenants after `after`.
+/// Returns the next pending revocation sweep. Tenants take turns: the search starts with the tenant
+/// that follows `after`, and wraps around.
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
@@ -130,7 +133,7 @@ pub fn next_revocation_sweep(
     Ok(None)
 }
 
-/// Returns since when a sweep has been pending.
+/// Returns the time since which the revocation sweep `due` has been pending.
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
@@ -142,7 +145,8 @@ pub fn sweep_due_since(tables: &dyn ReadTables, due: &DueSweep) -> RowsResult<Op
     Ok(predicate.map(|predicate| predicate.at))
 }
 
-/// Selects whether to count the matches of a proposed or an applied revocation.
+/// Selects whether to count the logins that a proposed revocation would end, or the logins that an
+/// applied revocation has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MatchScope {
     /// Counts the logins that a revocation with these exceptions would revoke now. These are the
@@ -217,8 +221,9 @@ impl LoginCounter {
             self.scan_families(rows, rows_max)?
         };
 
-        // A short batch normally completes the stage. But a family scan also stops early when the
-        // budget is exhausted. A session scan doesn't, because sessions have no ancestors to load.
+        // If fewer than `rows_max` rows were visited, the scan has normally reached its end. The
+        // exception is a scan of families that stopped because the budget ran out. A scan of
+        // sessions never stops for that reason, because sessions have no ancestors to load.
         let is_cut_short = !self.in_session_stage && visited > 0 && tables.is_spent();
         let is_complete = visited < rows_max && !is_cut_short;
         if !is_complete && self.scanned < limits::COUNT_EXACT_MAX {
@@ -254,7 +259,8 @@ impl LoginCounter {
                 }
             };
 
-            // Extrapolate from the visited families, which are ordered by their random ids or by
+            // Estimate the total by assuming that the unvisited families match at the same rate as
+            // the visited ones. Families are visited in the order of their random ids or of their
             // creation.
             let scaled = u128::from(self.matched) * u128::from(total.max(self.scanned));
             let scaled = scaled / u128::from(self.scanned.max(1));
@@ -323,7 +329,8 @@ impl LoginCounter {
         let source = Candidates::for_sessions(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::SESSION, self.after.as_ref());
         let (names, scanned) = match &self.matching.session {
-            // A single named session needs no scan. Reporting 0 rows completes the stage.
+            // The criteria name one session, so no scan is needed. A count of 0 scanned rows
+            // signals to the caller that no more sessions follow.
             Some(name) => (vec![name.clone()], 0),
             None => {
                 let scanned_rows = rows.tables.scan(&from, &to, rows_max)?;

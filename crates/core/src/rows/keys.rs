@@ -168,7 +168,7 @@ pub(crate) fn split_tenant(key: &[u8]) -> Option<(TenantId, &[u8])> {
     Some((TenantId::new(tenant).ok()?, rest))
 }
 
-/// Returns the tenant of a key.
+/// Parses the tenant id from a row key.
 pub(crate) fn parse_tenant(key: &[u8]) -> Option<TenantId> {
     split_tenant(key).map(|(tenant, _)| tenant)
 }
@@ -204,12 +204,12 @@ pub(crate) fn identity(name: &IdentityName) -> Vec<u8> {
     [&identity_changes()[..], name.as_str().as_bytes()].concat()
 }
 
-/// Returns the range of all identities.
+/// Returns the range of row keys that contains all identities.
 pub(crate) fn all_identities() -> (Vec<u8>, Vec<u8>) {
     (successor(&identity_changes()), vec![kind::IDENTITY + 1])
 }
 
-/// Returns the identity in a key.
+/// Parses an identity's name from its row key.
 pub(crate) fn parse_identity(key: &[u8]) -> Option<IdentityName> {
     let name = key.strip_prefix(&identity_changes())?;
     IdentityName::new(std::str::from_utf8(name).ok()?).ok()
@@ -219,7 +219,7 @@ pub(crate) fn member_name(member: u64) -> Vec<u8> {
     [&[kind::MEMBER_NAME, 0, 0][..], &member.to_be_bytes()].concat()
 }
 
-/// Returns the member in a key of kind [`kind::MEMBER_NAME`].
+/// Parses the id of a cluster member from a row key of kind [`kind::MEMBER_NAME`].
 pub(crate) fn parse_member(key: &[u8]) -> Option<u64> {
     take_number(key.strip_prefix(&[kind::MEMBER_NAME, 0, 0])?)
 }
@@ -228,7 +228,7 @@ pub(crate) fn audit_chain(chain: ChainId) -> Vec<u8> {
     [&[kind::AUDIT, 0, 0][..], &chain.0].concat()
 }
 
-/// Returns the audit chain in a key.
+/// Parses the id of an audit log's chain from a row key of kind [`kind::AUDIT`].
 pub(crate) fn parse_audit_chain(key: &[u8]) -> Option<ChainId> {
     let id = key.strip_prefix(&[kind::AUDIT, 0, 0])?;
     id.try_into().ok().map(ChainId)
@@ -239,7 +239,7 @@ pub(crate) fn oauth_client_count() -> [u8; 3] {
     [kind::OAUTH_CLIENT, 0, 0]
 }
 
-/// Returns the prefix of the keys of all OAuth clients with an id, in all tenants.
+/// Returns the key prefix of the OAuth clients that have the client id `id`, in all tenants.
 pub(crate) fn oauth_id(id: &ClientId) -> Vec<u8> {
     let mut key = oauth_client_count().to_vec();
     push_text(&mut key, id.as_str().as_bytes());
@@ -250,7 +250,7 @@ pub(crate) fn oauth_client(tenant: &TenantId, id: &ClientId) -> Vec<u8> {
     [&oauth_id(id)[..], tenant.as_str().as_bytes()].concat()
 }
 
-/// Returns the range of all OAuth clients.
+/// Returns the range of row keys that contains all OAuth clients.
 pub(crate) fn all_oauth_clients() -> (Vec<u8>, Vec<u8>) {
     (successor(&oauth_client_count()), vec![kind::OAUTH_CLIENT + 1])
 }
@@ -262,7 +262,8 @@ pub(crate) fn parse_oauth_client(key: &[u8]) -> Option<(TenantId, ClientId)> {
     Some((TenantId::new(tenant).ok()?, ClientId::new(id).ok()?))
 }
 
-/// Returns the key of a cutoff: which roots it names (`mask`), and their names.
+/// Returns the row key of a cutoff. `names` are its subject, client, device and session, and `mask`
+/// has one bit for each name that is set.
 pub(crate) fn cutoff(tenant: &TenantId, mask: u8, names: [Option<&str>; 4]) -> Vec<u8> {
     let mut key = start(kind::CUTOFF, tenant, 64);
     key.push(mask);
@@ -293,7 +294,7 @@ pub(crate) fn parse_erased(key: &[u8]) -> Option<(TenantId, SubjectId)> {
     Some((tenant, SubjectId::new(subject).ok()?))
 }
 
-/// Returns the stream in a key of kind [`kind::STREAM`].
+/// Parses the stream id from a row key of kind [`kind::STREAM`].
 pub(crate) fn parse_stream(key: &[u8]) -> Option<StreamId> {
     StreamId::new(parse_name(key)?.1).ok()
 }
@@ -313,7 +314,8 @@ pub(crate) fn tracked_index(key: &[u8]) -> Option<u64> {
     take_number(split_tenant(key)?.1)
 }
 
-/// Returns the key of a suspension: the kind of root, and its name.
+/// Returns the row key of a suspension. `tag` specifies whether a subject, a client or the tenant
+/// is suspended, and `name` is its id.
 pub(crate) fn suspension(tenant: &TenantId, tag: u8, name: &str) -> Vec<u8> {
     let mut key = start(kind::SUSPENSION, tenant, 64);
     key.push(tag);
@@ -321,7 +323,8 @@ pub(crate) fn suspension(tenant: &TenantId, tag: u8, name: &str) -> Vec<u8> {
     key
 }
 
-/// Returns the kind of root and its name in the key of a suspension.
+/// Parses the row key of a suspension. Returns the tag for the kind of root (subject, client or
+/// tenant), and the root's id.
 pub(crate) fn parse_suspension(key: &[u8]) -> Option<(u8, &str)> {
     let (tag, name) = split_tenant(key)?.1.split_first()?;
     Some((*tag, take_text(name)?.0))
@@ -346,7 +349,7 @@ pub(crate) fn parse_family(key: &[u8]) -> Option<(TenantId, FamilyId)> {
     Some((tenant, FamilyId::from_slice(rest).ok()?))
 }
 
-/// Returns the session in a key of kind [`kind::SESSION`].
+/// Parses the session id from a row key of kind [`kind::SESSION`].
 pub(crate) fn parse_session(key: &[u8]) -> Option<SessionId> {
     SessionId::new(parse_name(key)?.1).ok()
 }
@@ -354,7 +357,7 @@ pub(crate) fn parse_session(key: &[u8]) -> Option<SessionId> {
 /// The tags that distinguish rows of kind [`kind::FAMILY_INDEX`]. A row key consists of the tag and
 /// the indexed names. An index entry's key then ends with the family's creation position and id.
 pub(crate) mod index {
-    /// The number of family rows of the tenant.
+    /// The tag of the row that counts the tenant's family rows.
     pub(crate) const COUNT: u8 = 0;
     pub(crate) const SUBJECT: u8 = 1;
     pub(crate) const CLIENT: u8 = 2;
@@ -395,7 +398,7 @@ pub(crate) fn index_entry(mut index: Vec<u8>, created: Position, family: FamilyI
     index
 }
 
-/// Returns the position of creation and the family in an index entry.
+/// Parses a family's creation position and id from the key of its index entry.
 pub(crate) fn index_target(entry: &[u8]) -> Option<(Position, FamilyId)> {
     let tail = entry.last_chunk::<INDEX_SUFFIX_BYTES>()?;
     let (created, family) = tail.split_first_chunk::<8>()?;
@@ -411,7 +414,8 @@ pub(crate) enum SessionIndex {
     Clients = 2,
 }
 
-/// Returns the prefix of all entries under one name in a session index.
+/// Returns the key prefix of the entries that a session index has for `name`. Depending on `index`,
+/// `name` is a subject or a session id.
 pub(crate) fn session_index(tenant: &TenantId, index: SessionIndex, name: &str) -> Vec<u8> {
     let mut key = start(kind::SESSION_INDEX, tenant, 128);
     key.push(index as u8);
@@ -425,16 +429,18 @@ pub(crate) fn session_entry(mut prefix: Vec<u8>, entry: &str) -> Vec<u8> {
     prefix
 }
 
-/// Returns the session or client in an entry under `prefix`.
+/// Parses the session id or client id that follows `prefix` in the key of a session index entry.
 pub(crate) fn parse_session_entry<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
     Some(take_text(key.strip_prefix(prefix)?)?.0)
 }
 
-/// The types of rows of kind [`kind::ANCESTOR`].
+/// The tags that distinguish the rows of kind [`kind::ANCESTOR`], which link opaque tokens to their
+/// families.
 mod ancestor {
-    /// Maps a digest to its family and generation.
+    /// The tag of the rows that map an opaque token's digest to its family and generation.
     pub(crate) const BY_DIGEST: u8 = 0;
-    /// Maps a family and generation to a digest, so that the digest can be removed.
+    /// The tag of the rows that map a family and generation to an opaque token's digest. They let
+    /// the sweep find and remove a family's digests.
     pub(crate) const BY_FAMILY: u8 = 1;
     /// The row that the sweep visits in order to remove all token digests of a family.
     pub(crate) const CHAIN: u8 = 2;
@@ -479,13 +485,15 @@ pub(crate) fn links(tenant: &TenantId, family: FamilyId, created: Position) -> V
     family_instance_key(ancestor::BY_FAMILY, tenant, family, created)
 }
 
-/// Returns the prefix of the keys of one generation's digests; `links` is the family's prefix.
+/// Returns the key prefix of the rows that list the token digests of one generation of a family.
+/// `links` is the key prefix for all generations of that family.
 pub(crate) fn generation_links(mut links: Vec<u8>, generation: Generation) -> Vec<u8> {
     links.extend_from_slice(&generation.0.to_be_bytes());
     links
 }
 
-/// Returns the key that links a generation to a token digest. `generation` is the key prefix.
+/// Returns the key of the row that links one generation of a family to a token digest. `generation`
+/// is the key prefix that [`generation_links`] returned.
 pub(crate) fn link(mut generation: Vec<u8>, digest: SecretDigest) -> Vec<u8> {
     generation.extend_from_slice(&digest.0);
     generation
@@ -524,12 +532,13 @@ pub(crate) enum Root<'a> {
     Session(&'a SessionId),
 }
 
-/// Returns the position in a key of the feed.
+/// Parses the position from the row key of an entry in the revocation feed.
 pub(crate) fn feed_position(key: &[u8]) -> Option<Position> {
     take_number(split_tenant(key)?.1).map(Position)
 }
 
-/// Returns the start of the entries due at `due` or later, in an index by due time.
+/// Returns the lowest key of the entries that are due at `due` or later. `kind` selects the index,
+/// which must be sorted by due time.
 fn due_from(kind: u8, due: u64) -> Vec<u8> {
     let mut key = Vec::with_capacity(11 + 64);
     key.extend_from_slice(&[kind, 0, 0]);
@@ -561,7 +570,8 @@ pub(crate) fn expiry_target(key: &[u8]) -> Option<&[u8]> {
     due_target(key).map(|(_, target)| target)
 }
 
-/// Returns the key of an entry in the index by lease time: the row `target` is visited at `due`.
+/// Returns the key of an entry in the expiry index for locks. The entry schedules a visit to the
+/// row `target` for when the monotonic lease clock reaches `due`.
 pub(crate) fn lease_due(due: LeaseMs, target: &[u8]) -> Vec<u8> {
     let mut key = lease_due_from(due);
     key.extend_from_slice(target);

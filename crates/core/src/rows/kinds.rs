@@ -14,101 +14,106 @@
 //! The files in the table are in `maintenance/`. A kind's key constructor is the function of the
 //! same name in `keys`.
 //!
-//! In a column, `by` names a custom handler, for cases that no keyword covers. *Pinned* means that
-//! the store always keeps the rows of this kind in memory.
+//! In a column, `by` names a custom handler, for cases that no keyword covers. The kinds that the
+//! store always keeps in memory are called *pinned* elsewhere in the code.
 
 /// Invokes the macro `$then` with the table of all row kinds as its input.
 macro_rules! every_kind {
     ($then:ident) => {
         $then! {
-            /// The level in force. Pinned. It sorts before all other rows, so code that reads rows
-            /// in order learns first whether this release can decode them.
+            /// The cluster's current level. Always in memory. This row sorts before all others, so
+            /// code that reads rows in order learns first whether this release can decode them.
             0x00 LEVEL level [no_tenant] [crate::context::level::Level]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
-            /// A tenant's settings. Pinned.
+            /// A tenant's settings. Always in memory.
             0x01 TENANT tenant [tenant] [crate::tenant::TenantRow]
                 clock [moves |by, row| by.correct_tenant(row)] person [nobody] backup [kept]
                 due [never]
-            /// The keys with which a tenant's tokens are authenticated. Pinned.
+            /// The MAC keys with which a tenant's tokens are authenticated. Always in memory.
             0x02 TENANT_KEYS tenant_keys [tenant] [crate::tenant::TenantKeysRow]
                 clock [stays "an old key is kept longer"] person [nobody] backup [kept] due [never]
-            /// A cutoff. Pinned.
+            /// A cutoff. Always in memory.
             0x03 CUTOFF cutoff [tenant, cutoff] [crate::revocation::Cutoff]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.position] backup [kept] due [by crate::revocation::visit]
-            /// The suspension of a subject, client or tenant. Pinned.
+            /// The suspension of a subject, client or tenant. Always in memory.
             0x04 SUSPENSION suspension [tenant, suspension]
                 [crate::revocation::suspension::Suspended]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.by().position] backup [kept] due [never]
-            /// The newest `RequireReauthentication` of a subject. Pinned.
+            /// The newest `RequireReauthentication` of a subject. Always in memory.
             0x05 REAUTHENTICATION reauthentication [tenant, text subject]
                 [crate::revocation::Cutoff]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.position] backup [kept] due [ends |row| row.ends_at()]
-            /// The last forward jump of the clock, or the position at which it was undone. Pinned.
+            /// The last forward jump of the clock, or the position at which that jump was undone.
+            /// Always in memory.
             0x06 CLOCK_JUMP clock_jump [no_tenant] [crate::context::clock::Jump]
                 clock [stays "it goes with the jump"] person [nobody] backup [out] due [never]
-            /// The deletion of all records with an index key, until the sweep has removed them.
-            /// Pinned.
+            /// The deletion of all records that have a given index key. The row exists until the
+            /// sweep has removed those records. Always in memory.
             0x08 RECORD_CUT record_cut [tenant, text record_kind, digest index_key]
                 [crate::record::delete::RecordCut]
                 clock [stays "no instant"] person [nobody] backup [kept] due [with_others]
-            /// The settings of a kind of records. Pinned.
+            /// The settings of a kind of records. Always in memory.
             0x09 RECORD_KIND record_kind [tenant, text record_kind]
                 [crate::record::kind::KindRow]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
-            /// A predicate whose sweep has not finished. Pinned.
+            /// A predicate whose sweep has not finished. Always in memory.
             0x0a PREDICATE predicate [tenant, number revocation]
                 [crate::revocation::predicate::Predicate]
                 clock [moves |by, row| by.correct_predicate(row)]
                 person [shown owns_predicate] backup [kept] due [never]
-            /// An identity that may call the store, and the number of changes to identities.
-            /// Pinned.
+            /// An identity that may call the cluster. One further row of this kind counts the
+            /// changes to identities. Always in memory.
             0x0b IDENTITY identity [no_tenant, rest identity] [by identity]
                 clock [stays "shown to operators, or named by them"]
                 person [nobody] backup [kept] due [never]
-            /// The name in a member's certificate. Pinned.
+            /// The name in a cluster member's certificate. Always in memory.
             0x0c MEMBER_NAME member_name [no_tenant, number member] [std::sync::Arc<str>]
                 clock [stays "no instant"] person [nobody] backup [out] due [never]
-            /// The progress of an audit log. Pinned.
+            /// The progress of an audit log. Always in memory.
             0x0d AUDIT audit [no_tenant, chain] [crate::admin::audit::Chain]
                 clock [stays "shown to operators"] person [nobody] backup [kept] due [never]
-            /// A client of the OAuth endpoints, and the number of clients. Pinned.
+            /// A registered client of the OAuth endpoints. One further row of this kind counts the
+            /// clients. Always in memory.
             0x0e OAUTH_CLIENT oauth_client [no_tenant, oauth_client] [by oauth_client]
                 clock [stays "shown to operators, or named by them"]
                 person [nobody] backup [kept] due [never]
-            /// The issuer that signs for a tenant. Pinned.
+            /// The issuer that signs a tenant's events and status lists. Always in memory.
             0x0f ISSUER issuer [tenant] [crate::signals::issuer::StoredIssuer]
                 clock [moves |by, row| by.correct_issuer(&mut row.issuer)]
                 person [nobody] backup [kept] due [never]
-            /// A stream of a tenant's revocation events to one receiver. Pinned.
+            /// A stream of a tenant's revocation events to one receiver. Always in memory.
             0x10 STREAM stream [tenant, text stream] [crate::signals::stream::StoredStream]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
 
-            /// The deletion of all Redis keys of a database, until the sweep has removed them.
-            /// Pinned.
+            /// The deletion of all Redis keys of a database. The row exists until the sweep has
+            /// removed those keys. Always in memory.
             0x11 REDIS_FLUSH redis_flush [tenant, database] [crate::redis::flush::Flush]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::redis::flush::visit]
-            /// A tenant that was deleted. Pinned.
+            /// The tombstone of a deleted tenant. Always in memory.
             0x12 DELETED_TENANT deleted_tenant [tenant] [crate::tenant::DeletedTenant]
                 clock [stays "a later time only refuses more"] person [nobody] backup [kept]
                 due [in_steps crate::maintenance::tenant_deletion::visit]
-            /// The setting for local checks on nodes. Pinned.
+            /// The cluster's setting for checks that a node answers from its local state. Always in
+            /// memory.
             0x13 LOCAL_CHECKS local_checks [no_tenant]
                 [crate::admin::local_checks::LocalCheckSetting]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
-            /// The latest outages of the cluster. Pinned.
+            /// The latest outages of the cluster. Always in memory.
             0x14 OUTAGES outages [no_tenant] [crate::context::outages::Interruptions]
                 clock [moves |by, row| row.correct(|at| by.shift(at))]
                 person [nobody] backup [out] due [never]
-            /// An unfinished scan that lists a revocation's logins in the feed. Pinned.
+            /// An unfinished scan that adds the logins ended by a revocation to the revocation
+            /// feed. Always in memory.
             0x15 REPORT report [tenant, number purpose, digest logins]
                 [crate::revocation::report::PendingReport]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [never]
-            /// The point up to which the sweep has truncated a tenant's feed. Pinned.
+            /// The point up to which the sweep has truncated a tenant's revocation feed. Always in
+            /// memory.
             0x16 FEED_START feed_start [tenant] [crate::revocation::horizon::FeedStart]
                 clock [moves |by, row| by.shift(&mut row.removed_at)
                     | by.shift(&mut row.recorded_since) | by.shift(&mut row.checked_at)]
@@ -178,7 +183,8 @@ macro_rules! every_kind {
             0x4e DENIED denied [tenant, text jti, text client] [crate::revocation::denial::Denial]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.until]
-            /// A feed entry with one command's revocations, for watchers.
+            /// An entry of the revocation feed, which watchers read. It holds the revocations of
+            /// one command.
             0x4f FEED feed [tenant, number position] [crate::revocation::feed::FeedRow]
                 clock [moves |by, row| by.shift(&mut row.at) && by.shift(&mut row.until)]
                 person [by owns_change erase_changes] backup [kept]
@@ -192,7 +198,7 @@ macro_rules! every_kind {
                 [crate::revocation::predicate::Predicate]
                 clock [moves |by, row| by.correct_predicate(row)]
                 person [shown owns_predicate] backup [kept] due [ends |row| row.forgotten_at()]
-            /// The newest cutoff of a grant.
+            /// The newest cutoff that has revoked a grant.
             0x52 GRANT_CUT grant_cut [tenant, text grant] [crate::revocation::Cutoff]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.ends_at()]
@@ -205,8 +211,8 @@ macro_rules! every_kind {
             0x54 HEARD heard [tenant, text stream] [crate::signals::stream::Acknowledged]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [never]
-            /// An access token with an index in a status list, and the number of indexes allocated
-            /// so far.
+            /// An access token that has an index in a status list. One further row of this kind
+            /// counts the indexes allocated so far.
             0x55 TRACKED tracked [tenant, place] [by tracked]
                 clock [stays "its bit lasts longer"] person [shown owns_token] backup [kept]
                 due [by crate::signals::tracked::visit]
@@ -253,14 +259,14 @@ macro_rules! every_kind {
                 [crate::redis::collection::pages::DroppedPages]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::redis::collection::pages::visit]
-            /// The recently lifted suspensions of one root, which don't count towards a token's
-            /// grace.
+            /// The periods during which one root was recently suspended. That time doesn't count
+            /// towards the grace of a spent refresh token.
             0x62 RESUMED resumed [tenant, digest root] [crate::context::outages::Interruptions]
                 clock [moves |by, row| row.correct(|at| by.shift(at))]
                 person [nobody] backup [out]
                 due [ends |row| crate::revocation::resumed::forgotten_at(&row)]
-            /// A family from a token exchange whose revocation is not in the feed yet. The row is
-            /// removed with the family at the latest.
+            /// Marks a family that a token exchange created. The row is removed when the family's
+            /// revocation is written to the revocation feed, or else together with the family.
             0x63 EXCHANGE exchange [tenant, digest family] [crate::revocation::exchange::Exchange]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
             /// An entry of the index of exchanged families by the roots of their ancestors.

@@ -8,10 +8,10 @@ use crate::ids::{DeviceId, SessionId, TenantId};
 use crate::rows::keys;
 use crate::tables::RowsResult;
 
-/// Returns the prefix of the entries of a device.
+/// Returns the key prefix of the index entries that list a device's sessions.
 pub(crate) fn prefix(id: &TenantId, device: &DeviceId) -> Vec<u8> {
     let mut key = keys::device_session(id, device.as_str(), "");
-    // Drop the length prefix of the empty session id.
+    // Cut off the two bytes that encode the length of the empty placeholder session id.
     key.truncate(key.len() - size_of::<u16>());
     key
 }
@@ -21,7 +21,7 @@ fn key(level: Level, id: &TenantId, session: &SessionId, row: &SessionRow) -> Op
     Some(keys::device_session(id, device.as_str(), session.as_str()))
 }
 
-/// Adds a session to the index if it has a device.
+/// Adds a session to the index of sessions by device, if the session has a device.
 pub(crate) fn insert(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -31,7 +31,7 @@ pub(crate) fn insert(
     key(ctx.level, id, session, row).map_or(Ok(()), |key| ctx.write(key, &()))
 }
 
-/// Removes a session from the index, if the index contains it.
+/// Removes a session from the index of sessions by device, if the index contains it.
 pub(crate) fn remove(
     ctx: &mut Context<'_>,
     id: &TenantId,

@@ -44,7 +44,8 @@ pub(super) fn subject_entry_key(
     keys::session_entry(prefix, session.as_str())
 }
 
-/// Writes an index entry for this session. Returns whether it is new.
+/// Writes the session index entry `key` for `session`. Returns `false` if that entry already
+/// existed for the same session.
 pub(super) fn insert_entry(
     ctx: &mut Context<'_>,
     key: Vec<u8>,

@@ -168,8 +168,8 @@ pub fn signed_in(
     session: &SessionId,
     client: &ClientId,
 ) -> Result<Option<SubjectId>, Error> {
-    // Don't use `load_retained`: a client that was offline may receive its logout more than one
-    // retention period after the session ended.
+    // Use `load`, because `load_retained` hides sessions that ended more than one retention period
+    // ago. An OAuth client that was offline for that long must still receive its logout.
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let loaded = super::load(loaded_tenant.rows(tables, now), session)?.ok_or(Refusal::NotFound)?;
     let has_client = index::has_client(tables, tenant, session, loaded.row.created, client)?;

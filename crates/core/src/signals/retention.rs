@@ -19,7 +19,8 @@ use crate::tables::{ReadTables, RowsResult, TablesError};
 
 /// The longest time for which a feed entry is kept because a stream has not received it.
 const UNDELIVERED_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
-/// The interval between sweep visits to an undelivered entry.
+/// How often the sweep checks an expired feed entry that is only kept because a stream has not
+/// received it.
 const UNDELIVERED_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 /// How long the sweep caches the delivery progress of a tenant's streams before reading it again.
 const PROGRESS_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
@@ -35,7 +36,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     let names = keys::parse_tenant(key).zip(keys::feed_position(key));
     let (id, position) = names.expect("the key is a feed entry's row key");
 
-    // Refresh the cached delivery progress if it is old and would keep this entry.
+    // If the cached progress shows that a stream has not received this entry, reload the progress
+    // of all streams, at most once per `PROGRESS_CHECK_INTERVAL`.
     let mut start = FeedStart::load(ctx.tables, &id)?;
     if start.delivered < position && start.checked_at.passed(PROGRESS_CHECK_INTERVAL, ctx.now) {
         start.delivered = delivered_position(ctx, &id)?;
@@ -70,8 +72,8 @@ fn delivered_position(ctx: &Context<'_>, id: &TenantId) -> RowsResult<Position> 
     Ok(delivered)
 }
 
-/// Returns whether a row is a feed entry that names an erased subject. An erasure guarantees a
-/// deadline for removing the name, so nothing may delay the entry's removal.
+/// Returns whether a row is a feed entry that names an erased subject. An erasure must remove the
+/// subject's name by a deadline, so such an entry must never be kept longer than usual.
 pub(crate) fn names_erased_subject(
     tables: &dyn ReadTables,
     key: &[u8],
@@ -104,8 +106,9 @@ pub fn has_missed_events(
         return Ok(false);
     }
 
-    // The stream is further behind than the guaranteed retention. Assume a loss unless the recorded
-    // removals prove that all its entries still exist.
+    // The stream lags by more than the feed's guaranteed retention. Assume that it has missed
+    // events, unless `FeedStart` proves that the sweep has only removed entries which the stream
+    // had received.
     let start = FeedStart::load(tables, tenant)?;
     Ok(level::in_force(tables)? < Level::OF_COMPLETE_FEED
         || feed::is_undone(progress.at, now)

@@ -34,12 +34,13 @@ pub struct StatusList {
     /// The permutation from slots to bit indexes, or `None` if the list is not shuffled.
     order: Option<ListOrder>,
     bits: Vec<u8>,
-    /// The number of bit changes so far.
+    /// How often a bit of the status list has changed so far.
     changes: u64,
     /// The hashed claims of each token that is already in the list, indexed by slot.
     names: Vec<NameHashes>,
-    /// The state at which the last completed update began. The next update reads the feed from
-    /// there. `None` until the first update completes.
+    /// The cluster's position, time and predicates when the last completed update began. The next
+    /// update reads the revocation feed from that position. `None` until the first update
+    /// completes.
     last_update: Option<UpdateStart>,
     update: Option<ListUpdate>,
 }
@@ -61,9 +62,10 @@ struct ListUpdate {
     changed: ChangedNames,
     /// The feed cursor, or `None` once the feed has been read to its end.
     after: Option<Position>,
-    /// The number of slots that had been checked when the update started.
+    /// The number of slots that the list already contained when this update started.
     known_slots: usize,
-    /// The next slot below `known_slots` whose token must be compared with the changes.
+    /// The next slot whose token must be compared with the recent changes in the revocation feed.
+    /// The comparison is complete when this reaches `known_slots`.
     next_slot: usize,
 }
 
@@ -120,13 +122,15 @@ impl StatusList {
         let clock = FeedClock::load(tables, meta)?;
         let mut update = update.unwrap_or_else(|| self.begin_update(meta, clock, &tenant));
 
-        // Phase 1: read the feed since the last update, and collect the names that it affects.
+        // Phase 1: read the revocation feed since the last update, and collect the subjects,
+        // clients and other identifiers that its entries affect.
         if let Some(after) = update.after {
             let entries = feed::entries(tables, id, after, rows_max)?;
             entries.iter().for_each(|entry| update.changed.add(entry));
             let last_position = entries.last().map(|entry| entry.position);
             update.after = last_position.filter(|_| entries.len() == rows_max);
-            // If nothing has changed, skip phase 2.
+            // If the feed contained no relevant change, skip phase 2, which rechecks the tokens in
+            // the list.
             update.next_slot = if update.changed.is_empty() { update.known_slots } else { 0 };
             self.update = Some(update);
             return Ok(false);
@@ -136,7 +140,8 @@ impl StatusList {
         let first_slot = self.number * STATUS_LIST_LEN;
         let end_slot = first_slot + STATUS_LIST_LEN;
 
-        // Phase 2: check the known tokens that have one of those names again.
+        // Phase 2: recheck the tokens in the list whose claims contain an identifier that phase 1
+        // collected.
         if update.next_slot < update.known_slots {
             for (slot, token) in self.next_affected(&mut update, rows, rows_max)? {
                 let access = access::check_claims(&rows, &token.claims.as_claims())?;
@@ -146,8 +151,9 @@ impl StatusList {
             return Ok(false);
         }
 
-        // Before adding the first token, load the list's permutation. If a restore has lost all
-        // tokens of this list, deny them all instead.
+        // Before adding the first token, load the permutation that maps slots to bit indexes. If
+        // the whole list was lost when a backup was restored, mark every token as denied and
+        // finish.
         if self.names.is_empty() {
             let slots = tracked::load_slots(tables, id)?;
             if slots.has_lost(self.number) {
@@ -174,8 +180,8 @@ impl StatusList {
             return Ok(false);
         }
 
-        // Deny the slots whose tokens were lost in a restore. Only a restore adds such slots, so
-        // doing this in the first update is enough.
+        // Mark as denied the slots whose tokens were lost when a backup was restored. Slots are
+        // never lost at any other time, so only the list's first update needs this step.
         if self.last_update.is_none() {
             for (from, to) in tracked::load_slots(tables, id)?.lost {
                 (from.max(first_slot)..to.min(end_slot))
@@ -187,7 +193,8 @@ impl StatusList {
         Ok(true)
     }
 
-    /// Returns the next known tokens that a recent change may affect.
+    /// Returns the next batch of tokens that are already in the status list and must be checked
+    /// again, because a recent change in the revocation feed may affect them.
     fn next_affected(
         &self,
         update: &mut ListUpdate,
@@ -292,9 +299,11 @@ impl Name<'_> {
 /// The hashes of the identifiers in an access token's claims. They take 28 bytes per token.
 #[derive(Debug, Clone, Copy, Default)]
 struct NameHashes {
-    /// One hash per type of name, or 0 if the token has no such name.
+    /// The hashes of the token's subject, client, device, session, family and `jti`. A hash is 0 if
+    /// the token lacks that claim.
     hashes: [u32; 6],
-    /// Whether the token depends on a root that it doesn't name. See [`Tracked`].
+    /// Whether the token can be revoked through a root that its claims don't contain. See
+    /// [`Tracked`].
     has_unnamed_roots: bool,
 }
 
@@ -334,7 +343,8 @@ impl ChangedNames {
                 Change::SessionEnded { session } => Name::Session(session),
                 Change::Reauthentication { subject } => Name::Subject(subject),
                 Change::AccessTokenRevoked { jti, .. } => Name::Token(jti),
-                // One of the names is enough, because every affected token contains all of them.
+                // A cutoff may name several roots, but only affects tokens that have all of them.
+                // Matching any one of those roots therefore finds every affected token.
                 Change::Cutoff { subject: Some(id), .. } => Name::Subject(id),
                 Change::Cutoff { session: Some(id), .. } => Name::Session(id),
                 Change::Cutoff { device: Some(id), .. } => Name::Device(id),

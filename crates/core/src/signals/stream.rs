@@ -165,7 +165,8 @@ pub(crate) fn acknowledge(
     ahead.retain(|event| *event > through);
     ahead.sort_unstable();
     ahead.dedup();
-    // Acknowledgements above the limit are dropped, and those events are resent.
+    // Store only a limited number of out-of-order acknowledgements. The events whose
+    // acknowledgements are dropped will be sent again.
     ahead.truncate(limits::ACKNOWLEDGED_AHEAD_MAX);
 
     let merged = Acknowledged { through, at, ahead };

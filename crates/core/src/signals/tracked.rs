@@ -47,7 +47,7 @@ pub struct Tracked {
 }
 
 impl Tracked {
-    /// Returns the name under which the subject index lists the token.
+    /// Returns the digest of the token's subject, under which the subject index lists the token.
     pub(crate) fn name(&self) -> Option<NameDigest> {
         self.claims.subject.as_ref().map(NameDigest::from_subject)
     }
@@ -65,12 +65,13 @@ pub struct StatusPlaces {
     /// The base URLs of the lists, each with the first list that uses it, oldest first. Tokens
     /// contain the URL of their list, so it must not change until they expire.
     pub homes: Vec<(u64, Arc<str>)>,
-    /// The secret permutation from slots to public indexes. Lists older than it are not shuffled.
+    /// The secret permutation from slots to public indexes. It does not apply to status lists that
+    /// were started before the permutation was created.
     pub(crate) shuffle: Option<Shuffle>,
 }
 
-/// The number of status list base URLs that a tenant stores. The URL is assumed to change less
-/// often than this within an access token's lifetime.
+/// The maximum number of base URLs that a tenant remembers for its status lists. This assumes that
+/// the URL changes fewer times than that during the lifetime of one access token.
 const BASE_URLS_MAX: usize = 16;
 
 impl StatusPlaces {
@@ -86,7 +87,8 @@ impl StatusPlaces {
         Self { next, lost: vec![(0, next)], ..Self::default() }
     }
 
-    /// Starts a new list for the next slot if the base URL has changed.
+    /// Records `endpoints` as the base URL of the status lists. If the URL has changed, starts a
+    /// new list for future tokens, because an existing list must keep its URL.
     fn set_base_url(&mut self, endpoints: &Arc<str>) {
         if self.homes.last().is_none_or(|(_, base_url)| base_url != endpoints) {
             let list = self.start_new_list();
@@ -95,14 +97,16 @@ impl StatusPlaces {
         }
     }
 
-    /// Skips the remaining slots of the last list, and returns the number of the next list.
+    /// Leaves the remaining slots of the current status list unused, and returns the number of the
+    /// next list.
     fn start_new_list(&mut self) -> u64 {
         let list = self.next.div_ceil(limits::STATUS_LIST_LEN);
         self.next = list * limits::STATUS_LIST_LEN;
         list
     }
 
-    /// Returns a list's permutation, or `None` if the list is in issue order.
+    /// Returns a status list's permutation, or `None` if the list's tokens are indexed in the order
+    /// in which they were issued.
     pub(crate) fn order(&self, list: u64) -> Option<ListOrder> {
         let shuffle = self.shuffle.as_ref().filter(|order| order.from <= list)?;
         Some(shuffle.list_order(list))
@@ -166,7 +170,8 @@ pub(crate) fn restore(
     let Some(old) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut slots: StatusPlaces = decode_row(&old)?;
 
-    // Add 2 to round up both the partly used list and the partial second.
+    // Skip one list for each second since the backup. Both divisions round down, so add 1 for each
+    // of them.
     let list = slots.next / limits::STATUS_LIST_LEN + ctx.now.since(backup_at).0 / 1_000 + 2;
     let first_free_slot = list * limits::STATUS_LIST_LEN;
     slots.lost.push((slots.next, first_free_slot));
@@ -237,7 +242,8 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
     let mut slots = slots.unwrap_or_else(|| StatusPlaces::initial(tenant));
     slots.set_base_url(&issuer.issuer.endpoints);
     if slots.shuffle.is_none() && ctx.level >= Level::OF_SHUFFLED_LISTS {
-        // Start shuffling with a new list, because issued tokens must keep their indexes.
+        // Apply the permutation only from the next status list on, because the tokens in the
+        // current list must keep their indexes.
         let from = slots.start_new_list();
         slots.shuffle = Some(Shuffle::new(from, &issuer.issuer, ctx.position));
     }
@@ -264,8 +270,9 @@ fn complete_claims(
     claims: &AccessClaims,
 ) -> Result<(AccessClaims, bool), Error> {
     let mut claims = claims.clone();
-    // Assume unnamed roots for a family or session: if it doesn't exist yet, it may be created
-    // later with roots that the token's claims lack.
+    // If the token names a family or session, assume at first that this login has roots which the
+    // claims lack. The assumption remains if the login doesn't exist yet, because it may be created
+    // later with any roots.
     let mut has_unnamed_roots = claims.family.is_some() || claims.session.is_some();
 
     // A token with neither a position nor an issue time gets this command's position.

@@ -21,12 +21,12 @@ impl<'a, R> Metered<'a, R> {
     }
 }
 
-/// The first bytes of the keys of families, sessions and records.
+/// The row kinds of families, sessions and records. A row's kind is the first byte of its key.
 pub(crate) const LOGIN_KINDS: [u8; 3] = [0x40, 0x43, 0x47];
 
-/// Returns the extra cost of reading a large row, which the store must decompress separately, and
-/// which is copied again when it is decoded. The size threshold is higher for rows other than
-/// logins, because Redis keys are already charged per element.
+/// Returns the extra cost of reading a large row. The store must decompress such a row separately,
+/// and decoding copies it again. Families, sessions and records count as large above 8 KiB. Other
+/// rows only do above 64 KiB, because Redis keys are already charged per element.
 fn surcharge(key: &[u8], bytes: usize) -> Work {
     let is_login = key.first().is_some_and(|kind| LOGIN_KINDS.contains(kind));
     let threshold_bytes = if is_login { 8 * 1024 } else { 64 * 1024 };

@@ -45,7 +45,8 @@ impl ReadTables for Overlay<'_> {
             return self.base.scan(from, to, rows_max);
         }
 
-        // Each change hides at most one row, so reading this many more rows is enough.
+        // Each uncommitted change can hide one row of the base store, so read one extra row per
+        // change.
         let base_rows = self.base.scan(from, to, rows_max.saturating_add(changed.len()))?;
         let mut rows: BTreeMap<Bytes, Bytes> = base_rows.into_iter().collect();
         for (key, value) in changed {
@@ -116,7 +117,8 @@ pub(super) fn draft<W>(
     let mut draft_ctx = Context {
         tables: &mut tables,
         replies: &mut collected,
-        // Use a separate cache, because the draft may be discarded.
+        // Use a separate tenant cache, so that the shared cache never holds changes of a
+        // transaction that is later discarded.
         tenants: &mut TenantCache::new(),
         rows_digest: &mut rows_digest,
         now: ctx.now,
@@ -143,8 +145,8 @@ impl Draft {
             }
         }
 
-        // The draft started from the context's digest and updated it with every change, so the
-        // draft's digest is now the correct one.
+        // The draft started with a copy of the digest of all rows, and updated the copy with every
+        // change. That copy therefore matches the rows after the commit.
         *ctx.rows_digest = self.rows_digest;
         ctx.changes.extend(self.feed);
         self.collected.events.into_iter().for_each(|event| ctx.replies.event(event));

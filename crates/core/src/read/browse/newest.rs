@@ -8,7 +8,8 @@ use bytes::Bytes;
 use crate::ids::Position;
 use crate::tables::{ReadTables, RowsResult};
 
-/// The maximum number of rows per step, unless they all have the same position.
+/// The maximum number of rows that one step of a reverse scan returns. A step may return more if
+/// all its rows have the same position.
 const STEP_ROWS_MAX: usize = 16;
 
 /// A reverse scan over the keys that start with one of the prefixes, followed by a position.
@@ -17,7 +18,8 @@ pub(super) struct ReverseScan {
     prefixes: Vec<Vec<u8>>,
     before: u64,
     window_width: u64,
-    /// The start of the last window that had too many rows for one step.
+    /// The lowest position of the most recent scan window that contained too many rows for one
+    /// step.
     overflow_start: Option<u64>,
 }
 
@@ -42,7 +44,8 @@ impl ReverseScan {
         tables: &dyn ReadTables,
     ) -> RowsResult<Vec<(Position, Bytes, Bytes)>> {
         let from = self.before.saturating_sub(self.window_width);
-        // A window of one position can't be split further, so it has no row limit.
+        // Limit the number of rows, unless the scan window covers only a single position. Such a
+        // window can't be narrowed, so all its rows must be read at once.
         let rows_max = if self.before - from > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
 
         let mut window_rows = Vec::new();
@@ -57,7 +60,8 @@ impl ReverseScan {
                 ))
             }));
 
-            // The window has too many rows. The next step tries again with half the width.
+            // This window of positions contains too many rows for one step. Return nothing, and let
+            // the next step scan a window that is half as wide.
             if window_rows.len() == rows_max {
                 self.overflow_start = Some(from);
                 self.window_width = (self.before - from) / 2;
@@ -66,8 +70,9 @@ impl ReverseScan {
         }
 
         self.before = from;
-        // Choose the next width: bisect a range that is known to be dense, and otherwise grow the
-        // window according to how empty this one was.
+        // Choose the width of the next window. If a recent window had too many rows and none of
+        // them has been reached yet, scan half of what remains of it. Otherwise widen the window:
+        // the fewer rows this step found, the more.
         self.overflow_start =
             self.overflow_start.filter(|start| window_rows.is_empty() && *start < from);
         self.window_width = match (self.overflow_start, window_rows.len()) {

@@ -20,7 +20,7 @@ use crate::{record, redis};
 pub enum WebSessionStore {
     /// In a record.
     Records,
-    /// In a key of the Redis protocol.
+    /// The web session is stored in a key of the Redis protocol.
     Redis,
 }
 
@@ -32,11 +32,11 @@ pub struct WebSession {
     pub fingerprint: String,
     /// The record's kind, or the Redis key's database.
     pub location: String,
-    /// The client of a record.
+    /// The web session's OAuth client. Only records can have a client; Redis keys can't.
     pub client: Option<ClientId>,
-    /// The device of a record.
+    /// The web session's device. Only records can have a device; Redis keys can't.
     pub device: Option<DeviceId>,
-    /// When a record was created.
+    /// When the web session was created. Only known for records, not for Redis keys.
     pub created_at: Option<UnixMs>,
     /// When the session expires.
     pub ends_at: Option<UnixMs>,

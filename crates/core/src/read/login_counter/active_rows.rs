@@ -13,7 +13,8 @@ use hashbrown::hash_table::Entry;
 /// shorter pauses than a single large table.
 const SHARD_COUNT: usize = 1_024;
 const RESCAN_INTERVAL_S: u32 = 600;
-/// Set in a row's hash if no session or parent limits the row's lifetime.
+/// A bit in the stored hash of a login's row key. It is set if neither a session nor a parent
+/// family limits the login's lifetime.
 const INDEPENDENT_FLAG: u64 = 1 << 48;
 
 /// A family or session that is neither revoked nor suspended.
@@ -24,33 +25,38 @@ pub(super) struct ActiveRow {
     pub(super) owner: u32,
 }
 
-/// The row counts of one owner.
+/// The login counts of one group (an *owner*): a tenant's sessions, or the families of one OAuth
+/// client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct OwnerCounts {
     pub(super) total: u64,
-    /// The number of rows that have not expired.
+    /// The number of this group's logins that have not expired.
     pub(super) active: u64,
 }
 
-/// Rows by the hash of their key. One bit of the hash is used for [`INDEPENDENT_FLAG`].
+/// The families and sessions that are neither revoked nor suspended, indexed by the hash of their
+/// row key. One bit of each stored hash is used for [`INDEPENDENT_FLAG`].
 #[derive(Default)]
 pub(super) struct ActiveRows {
     shards: Vec<HashTable<(u64, ActiveRow)>>,
     tally: Tally,
 }
 
-/// The counts at `at_s`, and the expiries that will reduce them before `until_s`.
+/// The login counts as of the Unix second `at_s`, and the upcoming expiries that will reduce those
+/// counts before `until_s`.
 #[derive(Default)]
 struct Tally {
     at_s: u32,
     until_s: u32,
     owners: Vec<OwnerCounts>,
-    /// The number of expiring rows, by second and owner.
+    /// The number of logins that are about to expire, keyed by the Unix second of the expiry and by
+    /// the number of the counted group (`owner`).
     expiries: BTreeMap<(u32, u32), u64>,
 }
 
 impl ActiveRows {
-    /// Inserts, updates or removes a row. Returns its previous value.
+    /// Stores a login under the hash of its row key, or removes the login if `None` is given.
+    /// Returns the login's previous entry.
     pub(super) fn set(
         &mut self,
         hash: u64,
@@ -89,12 +95,14 @@ impl ActiveRows {
         self.shards.resize_with(SHARD_COUNT, HashTable::new);
         // Select the shard by the middle bits, because hashbrown uses the lowest and highest bits.
         let table = &mut self.shards[(hash >> 32) as usize % SHARD_COUNT];
-        // Set the flag on both sides of the comparison, so that it doesn't affect the lookup.
+        // The lookup must ignore `INDEPENDENT_FLAG`, so set that bit in both the requested and the
+        // stored hash.
         let hash = hash | INDEPENDENT_FLAG;
         table.entry(hash, |row| row.0 | INDEPENDENT_FLAG == hash, |row| row.0 | INDEPENDENT_FLAG)
     }
 
-    /// Returns the counts at `now_s`, indexed by owner. `owners` is the number of owners.
+    /// Returns the login counts of every group (*owner*) at the Unix second `now_s`, indexed by the
+    /// group's number. `owners` is the number of groups.
     pub(super) fn count(&mut self, now_s: u32, owners: usize) -> &[OwnerCounts] {
         if !(self.tally.at_s..self.tally.until_s).contains(&now_s) {
             self.rebuild_tally(now_s);
@@ -114,7 +122,8 @@ impl ActiveRows {
         &tally.owners
     }
 
-    /// Replaces each row's owner with `numbers[owner]`.
+    /// Renumbers the groups in which logins are counted: a login of group `owner` moves to group
+    /// `numbers[owner]`.
     pub(super) fn renumber(&mut self, numbers: &[u32]) {
         for (_, row) in self.shards.iter_mut().flatten() {
             row.owner = numbers[row.owner as usize];

@@ -17,9 +17,9 @@ use crate::redis::number::SeededRandom;
 use crate::redis::pattern::matches;
 use crate::redis::row::{FieldEnds, KeyEnd, KeyType};
 
-/// The approximate number of members that one call of a command such as `HSCAN` visits at most.
+/// A soft limit on the number of members that one `HSCAN`, `SSCAN` or `ZSCAN` visits.
 const SCAN_BATCH_MEMBERS: usize = 256;
-/// The approximate number of bytes that one call of a command such as `HSCAN` visits at most.
+/// A soft limit on the number of bytes that one `HSCAN`, `SSCAN` or `ZSCAN` visits.
 const SCAN_BATCH_BYTES: usize = 64 * 1024;
 
 /// A view of a collection at a fixed time, which loads pages on demand.
@@ -114,7 +114,7 @@ impl Members<'_> {
         Ok(self.collection.ordered.seek(&self.reader, (order, name))?.0)
     }
 
-    /// Returns the members at `ranks` in the `ordered` tree.
+    /// Returns the members at the indexes `ranks`, in the order of their scores or expiry times.
     pub fn ranked(&self, ranks: Range<usize>) -> Result<Vec<&Member>, CommandAbort> {
         self.collection.ordered.range(&self.reader, ranks)
     }
@@ -142,8 +142,8 @@ impl Members<'_> {
         let mut next_cursor = 0;
         tree.traverse(reader, first_rank..usize::MAX, false, &mut |_, member| {
             let is_full = batch.len() >= SCAN_BATCH_MEMBERS || bytes >= SCAN_BATCH_BYTES;
-            // A cursor can't point between names with the same digest, so a full batch only ends
-            // where the digest changes.
+            // The cursor is a digest of a member's name, so it can't point between members with
+            // equal digests. Even a full batch must therefore continue until the digest changes.
             if is_full && batch.last().is_some_and(|last| last.order < member.order) {
                 next_cursor = member.order;
                 return false;
@@ -261,7 +261,8 @@ impl Members<'_> {
         names.into_iter().map(|name| self.remove(name).map(usize::from)).sum()
     }
 
-    /// Updates the size and the `ordered` tree after a member was removed from `members`.
+    /// Updates the collection's size after `old` was removed from the `members` tree. Also removes
+    /// the member's entry from the `ordered` tree, unless `keeps_entry` is set.
     fn record_removal(&mut self, old: &Member, keeps_entry: bool) -> Result<(), CommandAbort> {
         self.is_changed = true;
         self.collection.bytes -= member_bytes(self.collection.kind, old);

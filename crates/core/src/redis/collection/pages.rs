@@ -54,7 +54,8 @@ pub(in crate::redis) fn drop_later(
     expiry::write(ctx, keys::redis::dropped(tenant, id), &DroppedPages { next: 0 }, ctx.now)
 }
 
-/// Removes a batch of pages, starting at page `next`, and returns how many it removed.
+/// Removes a batch of a collection's pages, starting at the page number `next`, and advances
+/// `next`. Returns how many pages it removed.
 pub(in crate::redis) fn drop_batch(
     ctx: &mut Context<'_>,
     tenant: &TenantId,

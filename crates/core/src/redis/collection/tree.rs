@@ -42,7 +42,7 @@ pub(crate) struct Member {
 /// The sort key of a member: its order, then its name.
 pub(super) type SortKey<'a> = (u64, &'a [u8]);
 
-/// The row of a page.
+/// One node of a collection's B+ tree, which is stored as one row.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum MemberPage {
     Leaf(Vec<Member>),
@@ -91,7 +91,8 @@ impl Member {
         ITEM_OVERHEAD_BYTES + self.name.len() + self.value.len()
     }
 
-    /// Returns the shortest separator key between `before` and this member.
+    /// Returns the shortest sort key that separates the preceding member `before` from this member,
+    /// for use in a branch page of the B+ tree.
     fn separator_after(&self, before: &Self) -> (u64, Bytes) {
         let common_prefix_len =
             self.name.iter().zip(&before.name).take_while(|(a, b)| a == b).count();
@@ -142,7 +143,8 @@ impl MemberPage {
         }
     }
 
-    /// Takes the second half out of a page that is too large.
+    /// Splits this page if it is too large, and returns its second half as a new subtree. Returns
+    /// `None` if the page fits or has too few entries to be split.
     fn split_off(&mut self) -> Option<Subtree> {
         let (edge, half) = match (self.bytes() > PAGE_BYTES_MAX, self) {
             (true, Self::Leaf(members)) if members.len() >= 2 => {
@@ -167,7 +169,8 @@ fn child_index(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
     subtrees[1..].partition_point(|subtree| (subtree.edge.0, &subtree.edge.1[..]) <= key)
 }
 
-/// Returns the index and first rank of each subtree that overlaps `ranks`.
+/// Finds the subtrees that contain members with a rank in `ranks`. For each, returns its index in
+/// `subtrees` and the rank of its first member.
 fn overlapping_subtrees(
     subtrees: &[Subtree],
     first: usize,
@@ -184,7 +187,8 @@ fn overlapping_subtrees(
     overlaps
 }
 
-/// Converts `ranks` to indexes into a leaf that starts at rank `first`.
+/// Converts `ranks`, which are indexes into the whole tree, to indexes into one leaf. `first` is
+/// the rank of the leaf's first member.
 fn leaf_indexes(leaf: &[Member], first: usize, ranks: &Range<usize>) -> Range<usize> {
     ranks.start.saturating_sub(first)..leaf.len().min(ranks.end - first)
 }
@@ -225,7 +229,8 @@ impl Subtree {
         };
         self.link.members -= half.link.members;
 
-        // Either half may still be too large.
+        // After one split, either half of the page may still be too large, so split both
+        // recursively.
         let before = self.split();
         let after = half.split();
         before.into_iter().chain([half]).chain(after).collect()
@@ -242,7 +247,8 @@ impl Subtree {
         let old = match self.page_mut(reader)? {
             MemberPage::Leaf(members) => {
                 let search = || members.binary_search_by_key(&new.sort_key(), Member::sort_key);
-                // A given rank is treated like a failed search, so it always inserts.
+                // If `rank` is given, skip the binary search and use `Err(rank)`, which always
+                // inserts at that index.
                 match rank.map_or_else(search, Err) {
                     Ok(index) => Some(std::mem::replace(&mut members[index], new)),
                     Err(index) => {
@@ -252,7 +258,8 @@ impl Subtree {
                 }
             }
             MemberPage::Branch(subtrees) => {
-                // Find the child by key or by rank. The loop makes the rank relative to that child.
+                // Find the child page for the new member: by `rank` if given, or else by sort key.
+                // The loop subtracts the sizes of the preceding children from `rank`.
                 let mut index =
                     if rank.is_some() { 0 } else { child_index(subtrees, new.sort_key()) };
                 while let Some(remaining) = rank.filter(|rank| *rank > subtrees[index].len()) {
@@ -305,7 +312,8 @@ impl Subtree {
         Ok(())
     }
 
-    /// Visits the members at `ranks`. Returns `false` if `visit` stopped early.
+    /// Calls `visit` for each member of this subtree whose rank (index in the whole tree) is in
+    /// `ranks`. Returns `false` if `visit` stopped the traversal early.
     fn traverse<'m>(
         &'m self,
         reader: &PageReader<'_>,
@@ -441,7 +449,7 @@ impl Tree {
         Ok(old)
     }
 
-    /// Removes the members with these ranks, and returns them.
+    /// Removes the members whose indexes in the tree's order are in `ranks`, and returns them.
     pub(super) fn remove(
         &mut self,
         reader: &PageReader<'_>,
@@ -464,7 +472,7 @@ impl Tree {
         Ok(removed)
     }
 
-    /// Removes the member with this key, and returns it.
+    /// Removes and returns the member with the sort key `key`, if there is one.
     pub(super) fn take(
         &mut self,
         reader: &PageReader<'_>,
@@ -474,7 +482,8 @@ impl Tree {
         Ok(self.remove(reader, rank..rank + 1)?.pop())
     }
 
-    /// Visits the members with these ranks.
+    /// Calls `visit` for each member whose index in the tree's order is in `ranks`, until `visit`
+    /// returns `false`.
     pub(super) fn traverse<'m>(
         &'m self,
         reader: &PageReader<'_>,
@@ -488,7 +497,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Returns the members at `ranks`.
+    /// Returns the members whose indexes in the tree's order are in `ranks`.
     pub(super) fn range(
         &self,
         reader: &PageReader<'_>,

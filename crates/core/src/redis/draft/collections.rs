@@ -65,7 +65,8 @@ impl Draft<'_> {
             (growth + text.len() + 2 * limits::KEY_ELEMENT_BYTES, text.len().max(largest))
         });
 
-        // An edit that adds nothing is a removal, which must also apply to a hidden key.
+        // An edit that adds nothing removes data. It must also affect a key that is hidden as
+        // expired or suspended, or else the data could reappear later.
         if growth == 0 {
             self.delete_hidden(name)?;
         }

@@ -27,12 +27,14 @@ use crate::redis::row::{KeyType, KeyValue};
 use crate::reply::RedisAnswer;
 
 impl Draft<'_> {
-    /// Returns whether a command other than a logout has changed a suspended session.
+    /// Returns whether a Redis command has changed the web session of a suspended user without
+    /// logging that session out.
     pub(in crate::redis) fn changes_suspended_session(&self) -> bool {
         self.cached_keys.values().any(|touched| touched.is_protected && touched.is_changed)
     }
 
-    /// Fails if the key `name` is a suspended session. The draft must already have loaded the key.
+    /// Fails if the key `name` holds the web session of a suspended user. The draft must already
+    /// have loaded the key.
     pub(in crate::redis) fn refuse_if_suspended(
         &mut self,
         name: &Bytes,
@@ -44,7 +46,9 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Decides whether a successful command logs out, changes or ignores a suspended session.
+    /// Applies a successful Redis command to any web sessions of suspended users that it names. The
+    /// command counts as a logout, counts as a change that will be refused, or has no effect on the
+    /// session.
     pub(super) fn apply_to_suspended(
         &mut self,
         command: &RedisCommand,
@@ -104,8 +108,8 @@ impl Draft<'_> {
         self.has_suspended && self.cached_keys.get(name).is_some_and(|touched| touched.is_protected)
     }
 
-    /// Marks the key as changed if it is a suspended session. Unless the session is also logged
-    /// out, the state machine will then refuse the draft.
+    /// Marks the key as changed if it holds the web session of a suspended user. The state machine
+    /// will then refuse the draft's changes, unless a command also logs that session out.
     fn mark_changed(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
             let write_cost = self.load_key(name)?.mark_changed(name);
@@ -190,7 +194,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Reads a suspended session from its row. Returns `None` for any other key.
+    /// Reads the key `name` from its row if it holds the web session of a suspended user. Returns
+    /// `None` for any other key.
     fn suspended_key(&self, name: &Bytes) -> Result<Option<Key>, CommandAbort> {
         if !self.is_protected(name) {
             return Ok(None);

@@ -45,12 +45,13 @@ pub(in crate::redis) struct OwnedChanges {
 pub(in crate::redis) struct OwnerAssignment<'a> {
     pub(in crate::redis) rows: DatabaseRows<'a>,
     pub(in crate::redis) command: &'a RunKeys,
-    /// The steps of the command that were executed.
+    /// The Redis commands of the batch that were actually executed.
     pub(in crate::redis) steps: &'a [RedisCommand],
     /// The owners that the changed keys had before this log entry, by key name.
     pub(in crate::redis) former_owners: BTreeMap<Bytes, KeyOwner>,
-    /// The names of the sessions that were stored in pages. Only a paged hash can have expiring
-    /// fields, so only these sessions can have lost their user id through a field's expiry.
+    /// The key names of the web sessions that were stored in pages instead of in a single row. Only
+    /// such hashes can have expiring fields, so only in these sessions can the field with the user
+    /// id have expired.
     pub(in crate::redis) paged_sessions: BTreeSet<Bytes>,
     /// The keys that `JETON.ADOPT` has declared to be existing sessions. Each name maps to the
     /// earliest time at which its session may have begun.
@@ -91,10 +92,12 @@ impl OwnerAssignment<'_> {
             owned.keys.push((name, key));
         }
 
-        // Two kinds of writes can't be dropped silently, and are refused instead. After a
-        // create-only command, the caller would believe that it holds a lock.
+        // Two kinds of writes must be refused instead of being dropped silently. The first is a
+        // create-only command such as `SETNX`, whose caller would wrongly assume that it holds a
+        // lock.
         let created_names = self.steps.iter().flat_map(RedisCommand::created_if_absent);
-        // If a dropped write left the source of a rename in place, two keys would share its pages.
+        // The second is a write to a key whose pages a rename has given to another key. If that
+        // write were dropped, both keys would refer to the same pages.
         let page_source_names =
             owned.keys.iter().filter_map(|(_, key)| Some(&key.as_ref()?.origin()?.name));
         if owned.late > 0
@@ -121,7 +124,8 @@ impl OwnerAssignment<'_> {
         };
         self.charge(Work::visited(name.len() + self.command.owner_rules.len()))?;
 
-        // A command that edits, renames or copies a value carries the previous owner along with it.
+        // If a command has edited, renamed or copied an existing key, `key.owner` still holds the
+        // owner of that original key.
         let carried_owner = key.owner.take();
         let is_hash = matches!(key.value, KeyValue::Hash(_));
         let may_be_owned = match finding {
@@ -133,8 +137,9 @@ impl OwnerAssignment<'_> {
             _ => false,
         };
 
-        // A session's hash must stay small enough to be searched. A hash that was already too large
-        // before owner rules were configured may keep its size, but must not grow.
+        // A Redis hash that holds a session must stay small enough to be searched for its user id.
+        // A hash that was already too large before owner rules were configured may keep its size,
+        // but must not grow.
         let stored_pages = key.origin().filter(|origin| origin.name == name);
         let bytes_max =
             stored_pages.map_or(0, |origin| origin.bytes).max(limits::KEY_VALUE_BYTES_MAX);
@@ -144,22 +149,25 @@ impl OwnerAssignment<'_> {
 
         let content = match finding {
             OwnerFinding::Read(content) if is_hash || content != PathContent::Nothing => content,
-            // The value has no user. A request that logs its user out everywhere saves such a
-            // session afterwards. Drop that write: otherwise the browser would keep a session id
-            // under which the user can't log in again.
+            // The value names no user. If the key's session was just revoked, drop the write: it
+            // typically comes from the request that logged the user out everywhere, and then saves
+            // its emptied session. Storing it would leave the browser with a session id under which
+            // the user can't log in again.
             OwnerFinding::Read(_) if rules.has_unique_name(None) => {
                 return Ok(!self.was_just_revoked(name)?);
             }
             _ => return Ok(true),
         };
 
-        // If the field with the user id has expired, the session has ended and must not return.
+        // If the hash field with the user id has expired, the session has ended. Under
+        // `names=unique`, drop a write that would recreate the session.
         let closes_name = rules.closes_name();
         if closes_name && content != PathContent::Nothing && self.has_lost_user(name, &rules)? {
             return Ok(false);
         }
 
-        // Fast path: most writes save an active session again, and need no further reads.
+        // Fast path: most writes save an active session whose user is unchanged. Assigning the
+        // owner then needs no further reads.
         if let (PathContent::Subject(subject), Some(former)) =
             (&content, self.former_owners.get(name))
             && former.subject == *subject
@@ -195,8 +203,9 @@ impl OwnerAssignment<'_> {
         let has_unique_name = rules.has_unique_name(subject.as_ref());
         let stored_owner = stored_owner.filter(|owner| Some(&owner.subject) == subject.as_ref());
 
-        // Check a new key against the tombstone even if it has no user: a request that outlived its
-        // session may have written only some of the session's fields.
+        // Check a new key against the tombstone of ended sessions even if its value names no user.
+        // A request that was still running when its session ended may have written only some
+        // fields, without the user id.
         let is_new = if subject.is_some() {
             stored_owner.is_none()
         } else {
@@ -219,7 +228,8 @@ impl OwnerAssignment<'_> {
             }
         }
 
-        // An unchanged owner keeps its position, which cutoffs are compared with.
+        // If the key's user is unchanged, keep the position since which that user has owned the
+        // key. That position decides which cutoffs revoke the key.
         let Some(subject) = subject else { return Ok(true) };
         let since = stored_owner.map_or(self.position, |owner| owner.since);
         let owner = key.owner.insert(KeyOwner { subject, since, has_unique_name, closes_name });
@@ -229,9 +239,11 @@ impl OwnerAssignment<'_> {
         Ok(true)
     }
 
-    /// Returns `true` unless the key is a newly adopted session whose owner was revoked after the
-    /// session began. For such a session, returns `false` if it is already stored without an owner,
-    /// so that the caller deletes it. Otherwise refuses the write.
+    /// Checks whether the user of a session that `JETON.ADOPT` imports was revoked after the
+    /// session began. Returns `true` if not, or if the key is not being imported.
+    ///
+    /// If the user was revoked and the session is already stored without an owner, returns `false`,
+    /// and the caller deletes the session. For any other revoked session, refuses the write.
     fn survives_adoption(&self, name: &[u8], owner: &KeyOwner) -> Result<bool, CommandAbort> {
         let Some(since) = self.adopted.get(name).filter(|_| owner.since == self.position) else {
             return Ok(true);
@@ -263,7 +275,8 @@ impl OwnerAssignment<'_> {
         let Some(found) = self.rows.find(name)? else { return Ok(false) };
         let mut stored = Key::from_row(name, found.key);
         let finding = rules.find_in_key(&mut stored, self.rows, self.budget)?;
-        // The search result is only valid if the search didn't exhaust the budget.
+        // Fail if the search for the user id has exhausted the budget, because its result is then
+        // unreliable. Charging no work performs only that check.
         self.charge(Work::NONE)?;
         Ok(finding == OwnerFinding::Read(PathContent::Nothing))
     }

@@ -49,8 +49,8 @@ pub(crate) struct EndedKey {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "EndedSession")]
 pub(crate) struct EndedSession {
-    /// A digest of the key's name and its user. The name is included so that a reader of the files
-    /// who doesn't know it can't confirm a guessed user id.
+    /// A digest of the Redis key's name and the session's user id. The key name acts as a secret
+    /// salt: without it, an attacker who reads the data files can't confirm a guessed user id.
     owner: [u8; 16],
     pub(crate) at: UnixMs,
     has_unique_name: bool,
@@ -96,9 +96,10 @@ impl EndedKey {
         Ok(owners.any(|owner| subject.is_none_or(|subject| owner == owner_digest(name, subject))))
     }
 
-    /// Returns whether a logout, revocation or expiry blocks a key name under `names=unique`. The
-    /// block applies to all users, because the session may have changed its user. `head` is the
-    /// head of the key's row, if that still exists.
+    /// Returns whether writes to a key name are blocked because its session was logged out, was
+    /// revoked or expired. This is for owner rules with `names=unique`. The block applies to all
+    /// users, because the session may have changed its user. `head` is the key's metadata, if its
+    /// row still exists.
     pub(super) fn blocks_name(
         mut self,
         database: DatabaseRows<'_>,
@@ -126,8 +127,9 @@ impl EndedKey {
         };
         let now = rows.now;
 
-        // A session that ended after the jump has a timestamp from the jumped clock, so it must be
-        // compared with that clock.
+        // If the clock has recently jumped forward, use the time without the jump. The exception is
+        // a session that ended after the jump: its timestamp includes the jump, so compare it with
+        // the current time.
         let now_for = move |session: &EndedSession| {
             if session.at <= confirmed_now { confirmed_now } else { now }
         };
@@ -159,9 +161,10 @@ impl EndedKey {
         Ok(revoked_by(rows, &owner)?.is_some())
     }
 
-    /// Adds an ended session to the tombstone. If the list is full, switches of user are evicted
-    /// first, then logouts, then revocations. Among switches the earliest is evicted last, because
-    /// it records the user who began the impersonation.
+    /// Adds an ended session to the tombstone. If the tombstone is full, it first drops sessions
+    /// that switched to another user, then logged-out sessions, and revoked sessions last. Of
+    /// several user switches, it keeps the earliest one longest, because that one records the user
+    /// who began the impersonation.
     fn add(&mut self, session: EndedSession) {
         let is_same_switch =
             |older: &EndedSession| older.was_switched && older.owner == session.owner;
@@ -173,7 +176,9 @@ impl EndedKey {
             self.sessions.push(session);
         }
 
-        // Sort by priority: revocations, then logouts, then switches. The sort is stable.
+        // Put the most important entries first, so that truncation keeps them: revoked sessions,
+        // then logged-out sessions, then sessions that switched to another user. The sort is
+        // stable.
         self.sessions.sort_by_key(|session| (session.logged_out.is_some(), session.was_switched));
         self.sessions.truncate(ENDED_SESSIONS_MAX);
     }
@@ -210,7 +215,8 @@ impl EndedSession {
         Ok(had_not_expired(rows, head, rows.now)?.then(|| Self {
             owner: owner_digest(name, &owner.subject),
             at: rows.now,
-            // After a logout, many apps log the user in again under the same name.
+            // Don't treat the key name as unique to this session: after a logout, many apps log the
+            // user in again under the same key name.
             has_unique_name: false,
             logged_out: Some(owner.since),
             was_switched: false,
@@ -230,8 +236,9 @@ impl EndedSession {
         })
     }
 
-    /// Returns when this entry stops blocking writes. `is_still_unique` is whether the current
-    /// owner rules treat the key name as unique; `true` gives the latest possible time.
+    /// Returns when this ended session stops blocking writes to its key name. `is_still_unique` is
+    /// whether the current owner rules assume that no later login reuses the name. Pass `true` to
+    /// get the latest possible time.
     fn blocked_until(&self, is_still_unique: bool) -> UnixMs {
         self.at.plus(if self.was_switched {
             limits::KEY_ENDED_UNIQUE
@@ -263,9 +270,12 @@ fn owner_digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
     *digest.finalize().first_chunk().expect("a SHA-256 digest is longer than 16 bytes")
 }
 
-/// Records in a tombstone that the session under the row key `key` has ended, if late saves must
-/// still be blocked. Call it before the row is removed or its owner changes. `switches_user` means
-/// that the key remains and gets another user.
+/// If the web session under the row key `key` has ended, records that in a tombstone, so that a
+/// request that is still running can't write the session back. Does nothing if the blocking period
+/// is already over.
+///
+/// Call this function before the row is removed or its owner changes. `switches_user` means that
+/// the key remains and gets another user.
 pub(in crate::redis) fn write_tombstone_if_ended(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -280,7 +290,8 @@ pub(in crate::redis) fn write_tombstone_if_ended(
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(()) };
     let name = head.name(name);
 
-    // A flush must not block the key name, because the same sessions may be imported again.
+    // If `FLUSHDB` deleted the session, don't block later writes to its key name, because the same
+    // sessions may be imported again.
     let closes_name = head.owner.as_ref().is_some_and(|owner| owner.closes_name)
         && !flush::is_flushed(ctx.tables, key, head)?;
 
@@ -297,7 +308,7 @@ pub(in crate::redis) fn write_tombstone_if_ended(
         revoked => revoked,
     };
 
-    // A block that has already expired needs no tombstone.
+    // Write no tombstone if the period during which it would block writes is already over.
     let confirmed_now = clock::certain_time(ctx.tables, ctx.now)?;
     let Some(session) = session.filter(|session| confirmed_now < session.blocked_until(true))
     else {

@@ -32,7 +32,8 @@ const DENY_LIST_WORDS: [&str; 10] = [
     "revocation",
     "revoked",
 ];
-/// Words that identify a key name as a lock, which a logout must not remove.
+/// Words in a key's name which indicate that the key is a lock. A logout must not remove such a
+/// key.
 const LOCK_WORDS: [&str; 5] = ["lock", "locks", "mutex", "redlock", "semaphore"];
 /// The hash fields in which common libraries store the serialized session. The other fields of such
 /// a hash may contain anything.
@@ -43,22 +44,24 @@ const CLEARED_VALUES: [&[u8]; 6] = [b"null", b"false", b"[]", b"\"\"", b"N;", b"
 /// The owner of a key, or the reason why it has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OwnerFinding {
-    /// No rule matches the key's name.
+    /// No owner rule matches the Redis key's name.
     NoRule,
-    /// Only rules without a prefix match, and the key is named like a deny-list or a lock.
+    /// The key's name suggests a deny-list or a lock, and no owner rule declares the key a session
+    /// by its prefix.
     NoSessionName,
     /// The key is a list, a set, a sorted set, or a hash that is too large to search.
     Collection,
     /// The key is a hash whose fields name different users.
     Shared,
-    /// The content found at the rules' paths in the value.
+    /// The value was searched at the field paths that the owner rules specify, with this result.
     Read(PathContent),
 }
 
-/// The owner rules that match one key.
+/// The owner rules that match one Redis key's name. An owner rule specifies where a web session's
+/// value contains the user id.
 pub struct KeyRules<'a> {
     name: &'a [u8],
-    /// The matching rules. Rules with a prefix come first.
+    /// The owner rules that match the key's name. Rules that specify a name prefix come first.
     rules: Vec<&'a OwnerRule>,
     is_excluded: bool,
 }
@@ -78,18 +81,21 @@ impl<'a> KeyRules<'a> {
         Self { name, rules, is_excluded }
     }
 
-    /// Returns whether a rule's prefix identifies the key as a session.
+    /// Returns whether the key's name starts with the prefix of an owner rule, which declares the
+    /// key to be a web session.
     pub(super) fn has_prefix(&self) -> bool {
         self.rules.first().is_some_and(|rule| !rule.prefix.is_empty())
     }
 
-    /// Returns whether a logout by the app or an expiry blocks further writes to this key name.
+    /// Returns whether the key's owner rule has `names=unique`. If so, further writes to this key
+    /// name are blocked once the app logs the session out or the session expires.
     pub(in crate::redis) fn closes_name(&self) -> bool {
         self.rules.first().is_some_and(|rule| rule.closes_names)
     }
 
-    /// Returns whether each login gets a new key name, so that this name is never reused. A name
-    /// that contains the user id is assumed to be reused, unless the rule has `names=unique`.
+    /// Returns whether the app gives each login a new key name, so that this name is never reused.
+    /// If the key name contains the user id, later logins are assumed to reuse it, unless the owner
+    /// rule has `names=unique`.
     pub(super) fn has_unique_name(&self, subject: Option<&SubjectId>) -> bool {
         let Some(rule) = self.rules.first().filter(|_| self.has_prefix()) else { return false };
         let mut parts = self.name[rule.prefix.len()..].split(|byte| *byte == b':');
@@ -139,7 +145,8 @@ impl<'a> KeyRules<'a> {
         database: DatabaseRows<'_>,
         budget: &Budget,
     ) -> Result<OwnerFinding, CommandAbort> {
-        // Only a paged or unpacked hash with at least one matching rule needs special handling.
+        // Search the inline value directly, unless an owner rule matches the key and the key is a
+        // hash whose fields are in `key.collection`.
         let (KeyValue::Hash(_), Some(hash), [_, ..]) =
             (&key.value, &mut key.collection, &self.rules[..])
         else {
@@ -214,7 +221,8 @@ fn is_deny_list_or_lock(name: &[u8]) -> bool {
         words().any(|word| list.iter().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes())))
     };
 
-    // A name that also mentions a session is not a lock: an app or a user may be called "lock".
+    // Don't treat the key as a lock if its name also contains a word like "session". The word
+    // "lock" may then just be the name of an app or a user.
     contains_any(&DENY_LIST_WORDS)
         || contains_any(&LOCK_WORDS) && !contains_any(&["sess", "session", "sessions"])
 }

@@ -19,7 +19,7 @@ use crate::tenant::Tenant;
 pub enum OwnerReport {
     /// There is no such key.
     Absent,
-    /// The session has ended, and its tombstone still causes attempts to save it to be dropped.
+    /// The web session has ended, and writes that would recreate it are still being dropped.
     Ended,
     /// The key exists.
     Stored {
@@ -66,7 +66,8 @@ pub fn report(
         return Ok(OwnerReport::Stored { subject, is_suspended, finding });
     }
 
-    // The key doesn't exist. Check whether an ended session still blocks its name.
+    // The key doesn't exist. Check whether writes to this key name are still blocked because a
+    // session under it has ended.
     let head = database.head(name)?;
     let ended = EndedKey::load(database.rows, db, name, head.as_ref())?;
     let is_ended = ended.is_late_save(database.rows, name, None, rules.has_unique_name(None))?

@@ -34,12 +34,13 @@ pub fn horizon(
         return Ok(UnixMs(0));
     }
 
-    // Take the earliest of three estimates, because `formed_at` can't be corrected if the clock was
-    // wrong. The tenant's creation time is adjusted by a clock correction.
+    // Use the earliest of three estimates of when the cluster formed. `formed_at` alone is not
+    // enough, because it stays wrong if the clock was wrong at that time. The second estimate is
+    // the tenant's creation time, which a clock correction does adjust.
     let created_at = Tenant::load(tables, tenant)?.map_or(formed_at, |loaded| loaded.created_at);
 
-    // The lease clock counts how long the cluster has run, so this estimate is correct as soon as
-    // the host's clock is correct.
+    // Estimate the formation time by subtracting the cluster's total running time (the lease clock)
+    // from the host's time. This estimate is correct whenever the host's clock is correct.
     let running_since = host_now.minus(DurationMs(meta.lease_clock.0));
     Ok(formed_at.min(created_at).min(running_since).minus(limits::ACCESS_SKEW))
 }

@@ -1,5 +1,6 @@
-//! Processes one login for a report. Reads the login's current state, so an outdated index entry
-//! never reports an active login as ended.
+//! Processes one login during a report, which is a scan that adds ended logins to the revocation
+//! feed. The login's current state is always read, so an outdated index entry can't cause an active
+//! login to be reported as ended.
 
 use super::{PendingReport, Purpose};
 use crate::codec::read_row;
@@ -17,8 +18,8 @@ use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
-/// Adds one login to the feed if the report covers it. `key` is the row key of the login, or of an
-/// index entry that refers to it.
+/// Adds one login to the revocation feed if `report` is responsible for the login's revocation.
+/// `key` is the row key of the login, or of an index entry that refers to the login.
 pub(super) fn visit_login(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -50,7 +51,8 @@ fn is_cutoff_visible_in_claims(rows: TenantRows<'_>, roots: Roots<'_>) -> RowsRe
     Ok(revocation::find_cutoff(rows, &Roots { device: None, grant: None, ..roots })?.is_some())
 }
 
-/// Returns whether the backfill found a login that ended so long ago that its tokens have expired.
+/// Returns whether the backfill after an upgrade can skip a login, because the login ended so long
+/// ago that its access tokens have expired. Always `false` for other scans.
 fn is_outdated(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -76,7 +78,8 @@ fn push_change(
     Ok(())
 }
 
-/// Adds a session to the feed if a cutoff of its device revoked it, which views can't detect.
+/// Adds a session to the revocation feed if it was revoked through its device. Views need this
+/// entry because they don't know a session's device.
 fn report_session_to_views(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -112,7 +115,8 @@ fn report_session_to_views(
         ctx.write(key, &row)?;
     }
 
-    // Receivers learn of the session from their own report, so they count as notified.
+    // Pass `true` so that only views get this change. A separate scan notifies stream receivers
+    // that the session has ended.
     push_change(ctx, &tenant.id, Change::SessionEnded { session }, true)
 }
 
@@ -143,7 +147,8 @@ fn report_family_to_views(
             .map_or(Ok(()), |found| report_suspension(ctx, tenant, family, &row, found));
     };
 
-    // An exchanged family is removed from the index when its revocation is reported.
+    // A family from a token exchange loses its `Exchange` row when its revocation is reported. So
+    // if that row still exists, the revocation has not been reported yet.
     let is_exchanged = row.links.parent.is_some();
     let is_unreported = if is_exchanged { exchange.is_some() } else { report.covers(by.position) };
     exchange::remove(ctx, id, family, &row)?;
@@ -202,8 +207,9 @@ fn report_suspension(
     Ok(())
 }
 
-/// Returns whether `report` must list a login whose earliest revocation is `end`. `row_revocation`
-/// is the revocation stored in the login's own row, which is skipped because it has its own event.
+/// Returns whether `report` must list a login whose earliest revocation is `end`. Returns `false`
+/// if `end` is the revocation stored in the login's own row (`row_revocation`), because that
+/// revocation has already produced an event.
 fn should_report(
     report: &PendingReport,
     end: Option<RevokedBy>,
@@ -244,8 +250,9 @@ fn report_family_to_receivers(
     Ok(())
 }
 
-/// Calls `add` to put a login on a list of ended logins for stream receivers. Extends the command's
-/// last list if it has the same type and isn't full, and otherwise starts a new list.
+/// Calls `add` to append a login to a list of ended logins, which stream receivers get through the
+/// feed. Reuses the command's most recent list if it serves the same purpose and isn't full.
+/// Otherwise starts a new list.
 fn append_to_listing(
     ctx: &mut Context<'_>,
     id: &TenantId,

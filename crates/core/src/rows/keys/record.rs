@@ -17,7 +17,8 @@ use super::{kind as row, parse_name, push_text, split_tenant, start, take_text};
 const BY_INDEX_KEY: u8 = 0;
 const BY_EXPIRY: u8 = 1;
 
-/// Returns the key prefix of a record kind, with capacity for the digests that follow.
+/// Returns the row key prefix for the row kind `row` and the record kind `kind`. The vector has
+/// spare capacity for the digests that callers append.
 fn kind_prefix(row: u8, tenant: &TenantId, kind: &RecordKind) -> Vec<u8> {
     let mut key = start(row, tenant, 2 + kind.as_str().len() + 40);
     push_text(&mut key, kind.as_str().as_bytes());
@@ -45,8 +46,8 @@ pub(crate) fn index_entry(
     append_digest(index_prefix(tenant, kind, index), key)
 }
 
-/// Returns the lower bound for the expiry time `at`, in the index of the records that are kept for
-/// collection after they expire.
+/// Returns the lowest index key of the records that expire at `at` or later. This index only lists
+/// records that are kept after their expiry until `CollectExpired` deletes them.
 pub(crate) fn collectable_from(tenant: &TenantId, kind: &RecordKind, at: UnixMs) -> Vec<u8> {
     let mut key = kind_prefix(row::RECORD_INDEX, tenant, kind);
     key.push(BY_EXPIRY);

@@ -29,7 +29,8 @@ pub(crate) fn database(tenant: &TenantId, db: u8) -> Vec<u8> {
     key
 }
 
-/// Returns the lower bound of the rows with this hash or higher, or `None` if it is out of range.
+/// Returns the lowest row key for Redis keys whose name hashes to `hash` or higher. Returns `None`
+/// if `hash` has more than [`HASH_BITS`] bits.
 pub(crate) fn hash_prefix(tenant: &TenantId, db: u8, hash: u64) -> Option<Vec<u8>> {
     let bytes = hash.to_be_bytes();
     let (high_bytes, hash) = bytes.split_at(bytes.len() - HASH_BYTES);
@@ -42,7 +43,8 @@ pub(crate) fn key(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
     let name = digest.as_ref().map_or(name, |digest| &digest[..]);
     let hash = (bytes_digest(name) >> (u128::BITS - HASH_BITS)) as u64;
 
-    // Flip a bit, so that a long name never collides with a short name that equals its digest.
+    // A long name is replaced by its digest in the row key. Flip one bit of the hash in that case,
+    // so that the row key differs from that of a short name with the same bytes as the digest.
     let hash = hash ^ u64::from(digest.is_some());
 
     let mut key = hash_prefix(tenant, db, hash).expect("the hash fits in HASH_BITS");

@@ -79,7 +79,8 @@ fn build_key(tenant: &TenantId, name: NameDigest, target: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Replaces the subject in an entry of the expiry index. Other keys stay as they are.
+/// If `key` is an entry of the expiry index that contains a subject, returns a copy that contains
+/// `subject` instead. Returns any other key unchanged.
 fn with_subject(key: &[u8], subject: &str) -> Vec<u8> {
     let Some((before, _, after)) = split_at_subject(key) else { return key.to_vec() };
     let mut key = before.to_vec();

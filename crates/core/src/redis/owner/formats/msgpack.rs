@@ -70,8 +70,9 @@ fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
 
 fn read_header<'a>(input: &mut Input<'a>) -> Option<ValueHeader<'a>> {
     let tag = input.byte()?;
-    // A type has consecutive tags, such as uint 8 to uint 64. After its `smallest` tag follows an
-    // integer of `bytes` bytes, and the width doubles with each further tag.
+    // The size variants of a msgpack type, such as uint 8 to uint 64, have consecutive tags.
+    // `smallest` is the tag of the narrowest variant, whose integer is `bytes` bytes wide. Each
+    // following tag doubles the width.
     let mut read_number = |smallest: u8, bytes: usize, is_signed| {
         decode_integer(input.take(bytes << (tag - smallest))?.iter(), is_signed)
     };
