@@ -315,8 +315,9 @@ fn operations() -> Vec<(&'static str, Operation)> {
     operations
 }
 
-/// Returns examples of the operations that gained fields after their first release, with those
-/// fields set, and of the operations that were added with them. They are ordered by encoding tag.
+/// Returns examples of two groups of operations, ordered by encoding tag. The first group gained
+/// fields after its first release, and the examples set those fields. The second group was added at
+/// the same time as those fields.
 fn extended_operations() -> Vec<(&'static str, Operation)> {
     let grant = || Some(GrantId::new("consent-1").unwrap());
     let RecordKey { kind, key } = example_record_key();
@@ -914,7 +915,8 @@ fn remaining_row_encodings_are_stable() {
         Operation::RevokeWhere(Box::new(RevokeWhere { matching, ..RevokeWhere::default() }))
     };
 
-    // The first revocation below is log entry 4. It is swept, while the second stays pending.
+    // The first of the two revocations in `steps` becomes log entry 4. The test runs the sweep of
+    // that revocation, and leaves the sweep of the second revocation pending.
     let revocation = Position::new(0, LogIndex(4), 0);
     let sweep = SweepRevocation { tenant: acme(), revocation, rows_max: 10 };
     let subject = SubjectId::new("bob").unwrap();
@@ -1028,7 +1030,8 @@ fn trail_encoding_is_stable_and_old_trails_are_removed() {
     apply(&mut tables, 0, Operation::RaiseLevel(Level::OF_BUDGETS));
     apply(&mut tables, 0, CreateFamily { lifetime: None, ..create() }.into());
 
-    // Rotate often enough that the family's trail overflows into a separate row.
+    // A family's trail stores the requests of old rotations, to recognize their retries. Rotate
+    // often enough that the trail overflows from the family's row into a separate row.
     for generation in 0..22 {
         apply(&mut tables, generation, Operation::Rotate(Box::new(rotate(generation))));
     }
@@ -1163,7 +1166,8 @@ fn revoked_unknown_tokens_row_is_stable_and_bounded() {
         machine.apply(&mut tables, index, &entry(step, operation), &mut replies).unwrap();
     }
 
-    // The row must be smaller than ten digests of 16 bytes, at two hex digits per byte.
+    // Twenty tokens were revoked, but the row must be smaller than ten of their 16-byte digests.
+    // The factor 2 is there because `row` is hexadecimal text.
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "unknown_tokens");
     let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
     assert!(matches!(&lines[..], [(_, row)] if row.len() < 2 * 10 * 16), "{lines:?}");
@@ -1295,7 +1299,7 @@ fn clock_jump_encoding_is_stable() {
         tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
     let golden_lines = golden("clock-1.txt", &lines);
 
-    // Read the jump back from the golden rows.
+    // Check that the recorded one-hour clock jump can be decoded from the rows in the golden file.
     let mut tables = MemTables::new();
     golden_lines.iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())

@@ -20,11 +20,13 @@ use crate::fixture::{State, acme};
 use crate::golden::golden;
 use crate::story::redis::{format_reply, parse};
 
-/// Any key may be a session, and its field `id` names the user.
+/// A `redis_subjects` setting under which any Redis key may hold a web session. The field `id` of
+/// the key's value names the user.
 const PLAIN_RULES: &[&str] = &["id"];
-/// Only keys whose names begin with `s` are sessions.
+/// A `redis_subjects` setting under which only Redis keys that begin with `s` hold web sessions.
 const PREFIX_RULES: &[&str] = &["prefix=s id"];
-/// Like `PREFIX_RULES`, but declares that every login gets a new key name.
+/// A `redis_subjects` setting under which Redis keys that begin with `s` hold web sessions, and
+/// which declares that every login gets a new key name.
 const UNIQUE_NAME_RULES: &[&str] = &["prefix=s names=unique id"];
 pub const ADOPT_COMMAND: &str = "JETON.ADOPT s 1000";
 const DAY: DurationMs = DurationMs::from_secs(24 * 60 * 60);
@@ -56,7 +58,8 @@ impl App {
         self.rules = entries.iter().map(|entry| OwnerRule::parse(entry).unwrap().1).collect();
     }
 
-    /// Parses `lines` into a command. `@alice` and `@bob` expand to those users' session values.
+    /// Parses Redis commands, separated by ` ; `, into one batch. `@alice` expands to the session
+    /// value `{"id":"alice"}`, and `@bob` likewise.
     fn command(&self, lines: &str, atomic: bool) -> RunKeys {
         let lines = lines.replace("@alice", r#"{"id":"alice"}"#).replace("@bob", r#"{"id":"bob"}"#);
         let steps = lines.split(" ; ").map(|line| parse(line, 0).0.unwrap()).collect();
@@ -142,8 +145,8 @@ impl App {
         let meta = backup::restore(&mut copy, &header, &survey, &plan).unwrap();
         (*machine, *tables, *index) = (Machine::restore(&meta), copy, 2);
 
-        // Move past the instant of the restore. A request with exactly that time would be refused
-        // as stale, because it may have been sent before the restore.
+        // Advance the clock beyond the time of the restore. A request dated exactly at the restore
+        // may have been sent to the old cluster, so it would be refused as stale.
         self.state.now = now.plus(DurationMs(100));
     }
 
@@ -151,7 +154,8 @@ impl App {
     fn advance_and_sweep(&mut self, time: DurationMs) {
         self.state.now = self.state.now.plus(time);
 
-        // After a clock jump, the sweep waits until the new time is accepted.
+        // Advancing by more than a minute counts as a clock jump, after which sweeps remove nothing
+        // for a while. In that case, keep sweeping for another 15 minutes, in steps of 30 s.
         for _ in 0..if time > DurationMs::from_secs(60) { 30 } else { 1 } {
             let sweep = || Operation::Sweep(Sweep { rows_max: 100 });
             while matches!(self.state.execute(sweep()), Ok(Done::Swept { more: true, .. })) {}
@@ -226,7 +230,8 @@ fn unparsable_value_keeps_its_owner_and_is_counted() {
         );
     }
 
-    // Without a prefix in the rule, a number is not assumed to be a session.
+    // If the `redis_subjects` rule has no key prefix, a key that holds only a number is treated as
+    // a counter, and isn't reported as an unreadable session.
     assert_eq!(App::new(PLAIN_RULES).run("INCR s").unreadable, 0, "counters are ignored");
     assert_eq!(App::new(PREFIX_RULES).run("SET s compressed ; INCR t").unreadable, 1);
 }
@@ -235,8 +240,9 @@ fn unparsable_value_keeps_its_owner_and_is_counted() {
 fn logout_removes_only_keys_owned_solely_by_the_user() {
     let mut app = App::new(PLAIN_RULES);
 
-    // Without a prefix in the rule, keys that look like denylists or locks get no owner. Neither do
-    // lists, sets, or hashes with several users.
+    // If the `redis_subjects` rule has no key prefix, some Redis keys get no owner and so survive a
+    // revocation: keys that are named like denylists or locks, lists, sets, and hashes that name
+    // several users.
     let surviving = ["jwt:blacklist:1", "denylist_1", "lock:order:1", "all", "list", "set"];
     app.run("MSET jwt:blacklist:1 @alice denylist_1 @alice lock:order:1 @alice");
     app.run("MSET jwtBlacklist:1 @alice revokedTokens:1 @alice userLock:1 @alice a:xDenyA @alice");
@@ -250,7 +256,8 @@ fn logout_removes_only_keys_owned_solely_by_the_user() {
     let gone = ["smart-lock:sess:1", "clock", "h", "a:xDenyA"];
     assert_eq!(gone.map(|name| app.owner(name)), ["gone"; 4]);
 
-    // With prefixes, the rules alone determine which keys are sessions.
+    // If the `redis_subjects` rules have key prefixes, only the rules determine which keys are
+    // sessions. Even a key that is named like a lock can then be a session.
     let mut app = App::new(&["prefix=s id", "prefix=token: .", "prefix=h: user.id"]);
     app.run("MSET s1 @alice s:lock @alice token:1 alice other @alice ; HSET h:1 user @alice");
     app.run("HSET s2 typed @alice ; COPY s1 archive");
@@ -281,14 +288,16 @@ fn late_save_is_dropped_regardless_of_intervening_commands() {
                     line == "SET s @bob" || line == "SET s {}" && entries == PLAIN_RULES;
                 assert_eq!(owner_before != "gone", is_stored, "{number}, {line}");
 
-                // Each late save is dropped, and leaves the key as it was.
+                // Each attempt to write Alice's ended session back is ignored, and leaves the Redis
+                // key unchanged.
                 for late in ["SET s @alice EX 900", "DEL t ; HSET t id alice ; RENAME t s"] {
                     let result = app.run(late);
                     let case = format!("{entries:?}, end {number}, {line}, {late}");
                     assert_eq!((result.late, app.owner("s")), (1, owner_before.clone()), "{case}");
                 }
 
-                // Bob's session survives, except after a flush or the restore (termination 2).
+                // Bob's session survives, unless the database was flushed or a restore revoked all
+                // users. The restore has index 2 in `terminations`.
                 assert_eq!(app.owner("s2") == "bob", number < 2 && line != "FLUSHDB");
                 app.run("SET s3 @alice");
                 assert_eq!(app.owner("s3"), "alice", "she can log in again");
@@ -311,7 +320,8 @@ fn late_save_is_dropped_when_logout_precedes_revocation() {
             assert_eq!(app.run("SET s @alice").late, 1, "{logout}");
             assert_eq!(app.run("SET s {}").late, 0, "{logout}: the browser keeps its session");
 
-            // The key name is blocked only for a short time.
+            // Alice is barred from this Redis key name only for `KEY_ENDED_REUSED`. Afterwards she
+            // can store a new session under that name.
             app.advance_and_sweep(limits::KEY_ENDED_REUSED);
             app.run("SET s @alice");
             assert_eq!(app.owner("s"), "alice", "{logout}: she can log in under that name");
@@ -378,10 +388,12 @@ fn every_kind_of_logout_blocks_a_unique_key_name_for_an_hour() {
         "SET s {}",
         "SET s null",
         "SET s N;",
-        // Passport saves the session without its user first.
+        // At a logout, the library Passport saves the session without its user, and then deletes
+        // the session.
         "SET s {} ; DEL s",
     ] {
-        // The session may have been created before `names=unique` was configured.
+        // Also test a session that was created before `names=unique` was added to the
+        // `redis_subjects` setting.
         for entries in [UNIQUE_NAME_RULES, PREFIX_RULES] {
             let mut app = App::new(entries);
             app.run("SET s @alice");
@@ -528,7 +540,8 @@ fn a_logout_ends_a_suspended_session_and_other_changes_are_refused() {
 
 #[test]
 fn only_logout_commands_end_a_suspended_session() {
-    // Try every write command with each of these argument lists that it accepts.
+    // Combine every Redis write command with each of these comma-separated argument lists, and run
+    // the combinations that parse.
     let arguments = "s, s 1, s 1 1, s text, text s, list s, members s 1, s 1 members, \
         list s LEFT LEFT, s BEFORE 1 1, s - +, s FIELDS 1 cart, s 1 FIELDS 1 cart, \
         s FIELDS 1 cart 2, 1 s LEFT, 1 s MIN, s none 0 1, SYNC";
@@ -539,8 +552,10 @@ fn only_logout_commands_end_a_suspended_session() {
 
         for line in lines {
             if outcome_while_suspended(HASH_LOGIN, &line, true) == "ended" {
-                // The command must also log Alice out if she is not suspended. Try both session
-                // types, because some deleting commands accept only strings.
+                // The command has ended the session of a suspended user, which only a logout may
+                // do. Confirm that the command also logs Alice out when she is not suspended. Try
+                // the session as a hash and as a string, because some deleting commands accept only
+                // strings.
                 let is_logout = [HASH_LOGIN, TEXT_LOGIN].into_iter().any(|login| {
                     let mut app = App::new(PREFIX_RULES);
                     app.run(&format!("{login} ; SET text {{}} ; RPUSH list 1 ; SADD members 1"));
@@ -600,14 +615,16 @@ fn adopting_a_key_assigns_its_owner_and_applies_revocations() {
     app.revoke();
     app.configure(UNIQUE_NAME_RULES);
 
-    // `s2` is adopted with a time after the revocation, so it survives.
+    // `JETON.ADOPT` gives an existing Redis key its owner. The time argument dates the session `s2`
+    // after Alice's revocation, so `s2` stays active.
     app.run(&format!("JETON.ADOPT s2 {}", app.state.now.0 + 1));
 
     // A time that is mistakenly given in microseconds is refused.
     let micros = app.state.now.0 * 1_000;
     assert!(app.replies(&format!("JETON.ADOPT s1 {micros}"))[0].contains("in the future"));
 
-    // Time 0 is before the revocation, so adopting Alice's other key revokes it.
+    // `JETON.ADOPT` with time 0 dates each session before Alice's revocation. So her session `s1`,
+    // which had no owner yet, is now revoked.
     let names = ["s1", "s2", "s3", "s4", "s5"];
     for name in names {
         assert_eq!(app.replies(&format!("JETON.ADOPT {name} 0")), ["OK"]);
@@ -724,7 +741,8 @@ fn write_for_blocked_owner_is_refused_without_affecting_other_commands() {
         assert_eq!(app.replies(line), revoked, "{line}");
     }
 
-    // Writes for a suspended user fail, too. A batch stops at such a write.
+    // Writing the session of a suspended user fails. A batch of Redis commands is executed only up
+    // to the command before that write.
     app.run("SET old @alice");
     let what = Suspendable::Subject(alice());
     app.state.execute(Operation::Suspend(Suspend { what, reason: None })).unwrap();
@@ -741,7 +759,8 @@ fn write_for_blocked_owner_is_refused_without_affecting_other_commands() {
 
 #[test]
 fn parsing_values_is_charged_to_the_budget() {
-    // Each of the 40 rules parses the value again, which exceeds the budget for 250 kB.
+    // Each of the 40 `redis_subjects` rules parses the stored value separately. For a value of 250
+    // kB, that work exceeds the request's budget.
     let mut app = App::new(&["id"; 40]);
     assert_eq!(app.replies("SET a 1 ; SET s x*250000"), ["OK"]);
     assert_eq!(app.replies("SET s x*250000"), [RedisError::TooCostly.to_string()]);
@@ -831,8 +850,9 @@ fn a_late_save_never_leaves_two_keys_with_the_same_pages() {
     app.run("SET s1 @alice");
     app.revoke();
 
-    // The list is large enough to be stored in pages. Dropping only the late `SET` would leave both
-    // names pointing to those pages, so the whole batch is refused.
+    // The list is large enough to be stored in separate rows, called pages. A `SET` of a revoked
+    // session is normally ignored. Here that would leave both `s1` and `other` pointing to the same
+    // pages, so the whole batch is refused instead.
     app.run("RPUSH s1 x*20000");
     let result = app.try_run("RENAME s1 other ; SET s1 @alice", true).unwrap();
     assert_eq!(result.refused, Some(RedisError::OwnerRevoked));

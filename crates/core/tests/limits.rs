@@ -118,7 +118,8 @@ fn session_with_methods(session: &str, methods: Vec<Arc<str>>) -> Operation {
     create.into()
 }
 
-/// Returns an operation that limits a tenant to `misses` failed lookups per `window`.
+/// Returns an operation that declares the record kind `user_code`, and allows the whole tenant only
+/// `misses` failed lookups of that kind per `window`.
 fn attempts(misses: u32, window: DurationMs) -> Operation {
     let limits = AttemptLimits { misses_per_guesser: 1, misses_per_tenant: misses, window };
     kind("user_code", Some(limits))
@@ -295,7 +296,7 @@ fn request_older_than_ten_minutes_is_stale() {
 fn cluster_has_at_most_4096_tenants() {
     let mut state = State::new();
 
-    // The state already contains one tenant.
+    // Start at 1, because the test's initial state already contains one tenant.
     for n in 1..TENANTS_MAX {
         state.execute_as(&format!("tenant {n}"), tenant(), DurationMs(0)).unwrap();
     }
@@ -308,7 +309,7 @@ fn tenant_has_at_most_64_keys() {
     let mut state = State::new();
     let key = || Operation::RotateTenantKey(RotateTenantKey { key: KeyMaterial([8; 32]) });
 
-    // The tenant already has one key.
+    // Start at 1, because the tenant got its first MAC key when it was created.
     for _ in 1..TENANT_KEYS_MAX {
         state.execute(key()).unwrap();
     }
@@ -336,7 +337,8 @@ fn grant_has_at_most_1000_families() {
     assert_eq!(violated_limit(&state.execute(one_more("g"))), Some("GRANT_FAMILIES_MAX"));
     assert_eq!(violated_limit(&state.execute(one_more("h"))), None);
 
-    // Revoking the full grant ends all of its families, but not the family of the other grant.
+    // Grant `g` has the maximum number of families. Revoking `g` ends all of those families, but
+    // not the family of grant `h`.
     let revoke = RevokeGrant { grant: GrantId::new("g").unwrap(), reason: None };
     state.execute(Operation::RevokeGrant(revoke)).unwrap();
     let end_reason = |state: &State, n| {
@@ -372,7 +374,8 @@ fn newest_record_lookup_scans_at_most_1000_records() {
         jeton_core::read::newest_record(&state.tables, state.now, &acme, &kind, &index)
     };
 
-    // Store the records in descending order, so that the newest one has the key 0.
+    // Store the records in descending order of their keys, so that the most recently stored record
+    // has the key 0.
     for n in (0..NEWEST_RECORDS_MAX).rev() {
         state.execute(put(n)).unwrap();
     }
@@ -392,7 +395,8 @@ fn local_checks_cover_at_most_64_kinds() {
     assert_eq!(violated_limit(&set(on(LOCAL_KINDS_MAX + 1))), Some("LOCAL_KINDS_MAX"));
     set(on(LOCAL_KINDS_MAX)).unwrap();
 
-    // At the limit, adding a kind succeeds but changes nothing.
+    // The setting already lists the maximum number of record kinds. Adding another kind returns
+    // success, but leaves the setting unchanged.
     let one_more = set(SetLocalChecks::AddKind(kind(LOCAL_KINDS_MAX)));
     assert_eq!(one_more, Ok(Done::LocalChecksSet { already: true }));
 }
@@ -442,7 +446,8 @@ fn entry_holds_at_most_1024_commands() {
     let reason = std::error::Error::source(&error).expect("the error has a source").to_string();
     assert!(reason.contains("length 1025, expected at most 1024"), "{reason}");
 
-    // If such an entry is applied anyway, only the excess command is refused.
+    // If an entry with one command too many is applied without being decoded, only the excess
+    // command is refused.
     let replies = state.apply_entry(commands);
     assert!(
         violated_limit(&replies[BATCH_COMMANDS_MAX].outcome).is_some(),
@@ -469,7 +474,7 @@ fn identity_certificates_keys_and_grants_are_limited() {
     let max = [IDENTITY_CERTIFICATES_MAX, IDENTITY_KEYS_MAX, IDENTITY_GRANTS_MAX];
     assert_eq!(set(max[0], max[1], max[2]).check(), Ok(()));
 
-    // Exceed one of the three limits at a time.
+    // Exceed the limits on certificates, API keys and granted roles, one limit at a time.
     for (exceeded_index, field) in ["certificates", "keys", "grants"].into_iter().enumerate() {
         let count_for = |index: usize| max[index] + usize::from(index == exceeded_index);
         assert_eq!(set(count_for(0), count_for(1), count_for(2)).check().unwrap_err().field, field);
@@ -548,7 +553,8 @@ fn issuers_and_streams_have_limits() {
     };
     assert_eq!(state.execute(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
 
-    // A new stream fits as soon as the existing streams count as abandoned.
+    // At the limit on streams, a new stream can replace an existing stream once that stream's
+    // receiver has acknowledged nothing for `STREAM_ABANDONED_AFTER`.
     state.now = state.now.plus(DurationMs(STREAM_ABANDONED_AFTER.0 - 1));
     assert_eq!(state.execute(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
     state.now = state.now.plus(DurationMs(1));
@@ -565,7 +571,8 @@ fn issuers_and_streams_have_limits() {
     };
 
     assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX)), Ok(Done::Acknowledged));
-    // Acknowledgements over the limit are dropped, so those events are resent.
+    // A stream stores at most `ACKNOWLEDGED_AHEAD_MAX` out-of-order acknowledgements. Further
+    // acknowledgements are dropped, so the receiver will get those events again.
     assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX + 1)), Ok(Done::Acknowledged));
     let stored =
         jeton_core::stream::load(&state.tables, &acme(), &StreamId::new("1").unwrap()).unwrap();
@@ -580,7 +587,8 @@ fn issuers_and_streams_have_limits() {
     assert_eq!(signal(SIGNAL_BYTES_MAX).check(), Ok(()));
     assert_eq!(signal(SIGNAL_BYTES_MAX + 1).check().unwrap_err().field, "details");
 
-    // If a revocation ends more sessions than one change can list, the feed gets two changes.
+    // One item of the revocation feed lists at most `ENDED_MAX` sessions. A revocation that ends
+    // one more session must therefore produce two items.
     for session in 0..=ENDED_MAX {
         state.execute(session_with_methods(&session.to_string(), Vec::new())).unwrap();
     }

@@ -26,8 +26,8 @@ pub struct CounterChecker {
 type Counts = BTreeMap<(String, String), u64>;
 
 impl CounterChecker {
-    /// Notifies the counter of rows written since the last call. If the counter has caught up,
-    /// compares its counts with a full scan.
+    /// Notifies the `LoginCounter` of the rows written since the previous call. If the counter then
+    /// has no unprocessed rows left, compares its counts with a full table scan.
     pub fn update_and_check(&mut self, tables: &MemTables, now: UnixMs) {
         // Compare the old and new rows in both directions, to detect deletions as well.
         for (source, other) in [(tables, &self.previous_tables), (&self.previous_tables, tables)] {
@@ -167,7 +167,8 @@ fn counts_follow_suspension_and_revocation_of_parent_logins() {
     state.execute(Operation::RevokeWhere(Box::new(revocation))).unwrap();
     assert_eq!(active_families(&mut checker, &state), 1);
 
-    // After 401 days, Bob's family has expired, although no row was written.
+    // After 401 days, Bob's family has expired. An expiry writes no row, so the counter must detect
+    // it from the time alone.
     state.now = state.now.plus(DurationMs(401 * 86_400_000));
     assert_eq!(active_families(&mut checker, &state), 0, "expired families must not count");
     checker.check_against_rebuild(&state.tables, state.now);

@@ -20,9 +20,10 @@ const ORDER_FILE_HEADER: &str = "\
 # JETON_TRANSCRIPTS=write cargo test --test rules precedence
 ";
 
-/// Formats one line of `order.txt` from a paragraph's operation names and outcomes. The line lists
-/// the outcomes of the operation under test, which is the one that the paragraph ends with. Returns
-/// `None` if that operation had fewer than two different outcomes.
+/// Formats one line of `order.txt`, which lists the outcomes of an operation in their order of
+/// precedence. `replies` holds the operation name and outcome of each command in one paragraph of a
+/// script. The paragraph's last operation is the operation under test. Returns `None` if that
+/// operation had fewer than two different outcomes.
 fn format_order(replies: &[(String, String)]) -> Option<String> {
     let (operation, _) = replies.last()?;
     let matching = replies.iter().filter(|(name, _)| name == operation);

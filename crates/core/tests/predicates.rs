@@ -91,7 +91,8 @@ fn revocation_spec() -> impl Strategy<Value = RevocationSpec> {
             RevocationSpec {
                 subject,
 
-                // The subtraction makes 0, which leaves the criterion unset, more likely.
+                // A value of 0 leaves a criterion unset. The saturating subtraction makes 0 more
+                // likely than the other values.
                 device: device.saturating_sub(1),
                 session: session.saturating_sub(3),
                 ip,
@@ -148,13 +149,16 @@ struct World {
     tables: MemTables,
     index: u64,
     now: UnixMs,
-    /// Whether sweep steps are executed.
+    /// Whether this state machine runs the sweeps in the random test steps. If not, it applies a
+    /// no-op in their place.
     sweeps_enabled: bool,
     families: BTreeMap<u8, ModelObject>,
     sessions: BTreeMap<u8, ModelObject>,
-    /// For each family name, how often it was given a new id after a revocation.
+    /// How often each family was recreated under a new id after a revocation, keyed by the family's
+    /// number in the test.
     incarnations: BTreeMap<u8, u8>,
-    /// For each family name, the generation and digest of its current token.
+    /// The generation and digest of each family's newest token, keyed by the family's number in the
+    /// test.
     heads: BTreeMap<u8, (u64, SecretDigest)>,
 }
 
@@ -251,7 +255,8 @@ impl World {
                     rows_max: *rows,
                 });
 
-                // Without a sweep, apply a no-op, so that all worlds keep the same positions.
+                // If no sweep is to run, apply `DigestAt` as a no-op. Later writes then get the
+                // same positions in the state machines with and without sweeps.
                 self.apply(sweep.map_or(Operation::DigestAt, Operation::SweepRevocation), None);
                 return None;
             }
@@ -265,8 +270,9 @@ impl World {
                     lifetime: None,
                     idle: None,
                     authenticated_at: None,
-                    // A session with a proof of authentication has a different row format, so cover
-                    // both.
+                    // A session's row has a different format if it records how the user
+                    // authenticated (`proof`). Create sessions with and without that field, to test
+                    // both formats.
                     proof: (*region_number > 1)
                         .then(|| Proof { context: Some("gold".into()), ..Proof::default() }),
                 }
@@ -347,7 +353,8 @@ impl World {
                 (operation, None)
             }
             Step::Revoke { cut, again } => {
-                // With `again`, all revocations share one request id, as retries do.
+                // All revocation steps that have `again` set use the same request id, so that they
+                // look like retries of one request.
                 (
                     Operation::RevokeWhere(Box::new(self.build_revocation(cut))),
                     again.then_some(1 << 40),
@@ -357,7 +364,8 @@ impl World {
 
         let (reply, _) = self.apply(operation.clone(), id);
 
-        // A cached reply has an earlier position, and its effect is already in the model.
+        // Update the model only if this log entry produced the reply. A retry gets the cached reply
+        // of an earlier entry, whose effect is already in the model.
         if reply.position == Position::new(0, LogIndex(self.index), 0) {
             self.update_model(step, &operation, &reply);
         }
@@ -644,14 +652,16 @@ fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
     for index in 0..limits::PREDICATES_MAX {
         let due = read::next_revocation_sweep(&world.tables, None).unwrap();
         assert_eq!(due.is_some_and(|due| due.crowded), index >= limits::PREDICATES_HIGH_WATERMARK);
-        // Only the first predicate matches any family.
+        // The first predicate matches some families. All later predicates name region 200, which no
+        // family has.
         let cut = if index == 0 { spec_for(0, 1) } else { spec_for(200, 3) };
         let reply = world.step(&Step::Revoke { cut, again: false }).unwrap();
         assert!(reply.outcome.is_ok(), "{reply:?}");
         positions.push(reply.position);
     }
 
-    // One more predicate is refused, however often it is retried.
+    // A predicate beyond the limit on active predicates is refused, however often the request is
+    // retried.
     let one_more = Step::Revoke { cut: spec_for(0, 2), again: true };
     for _ in 0..3 {
         let before = world.tables.clone();
@@ -662,7 +672,8 @@ fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
         world.check();
     }
 
-    // A revocation by subject alone is a cutoff, so the limit doesn't apply to it.
+    // A revocation that names only a subject is a cutoff, so the limit on active predicates doesn't
+    // apply.
     let by_subject = RevocationSpec { subject: 2, ..spec_for(0, 0) };
     let cutoff = world.step(&Step::Revoke { cut: by_subject, again: false }).unwrap();
     assert!(cutoff.outcome.is_ok(), "a cutoff must not wait for a sweep: {cutoff:?}");

@@ -31,7 +31,8 @@ pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
         assert!(json.get("damaged").is_none(), "{json}");
         let Some(value) = backup::strip(key, value).unwrap() else { continue };
 
-        // Stripping a row for a second time must not change it.
+        // `strip` removes the parts of a row that a backup must not contain. Applying `strip` to
+        // its own result must change nothing.
         assert_eq!(backup::strip(key, &value).unwrap().as_ref(), Some(&value), "not idempotent");
         survey.add(key, &value).unwrap();
         tables.put(key.to_vec(), value.to_vec());
@@ -93,8 +94,9 @@ proptest! {
             if number == raised {
                 world.maintain(Operation::RaiseLevel(Level::KNOWN));
             }
-            // Keep the delay too short to count as a clock jump. At higher levels, a jump makes
-            // even an otherwise read-only entry write a row.
+            // Limit the delay between steps, so that it doesn't count as a clock jump. Once the
+            // cluster's level is raised, a jump is recorded in a row, even by a log entry that
+            // would otherwise write nothing.
             let delay_ms = step.delay_ms.min(30_000);
             world.step(&Step { retry_after_ms: None, delay_ms, ..step.clone() });
             lists.track(&mut world);
@@ -175,7 +177,8 @@ proptest! {
             if step_index % sweep_interval == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
 
-                // Apply a no-op, so that both worlds keep the same positions.
+                // Apply a no-op in place of the sweep, so that later writes get the same positions
+                // in `swept` and `unswept`.
                 unswept.maintain(Operation::DigestAt);
             }
             prop_assert_eq!(swept.step(step), unswept.step(step), "step {:?}", step);
@@ -194,7 +197,8 @@ proptest! {
             if step_index % sweep_interval == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
 
-                // Apply a no-op, so that both worlds keep the same positions.
+                // Apply a no-op in place of the sweep, so that later writes get the same positions
+                // in `swept` and `unswept`.
                 unswept.maintain(Operation::DigestAt);
             }
             let swept_replies = swept.step(step);
@@ -324,7 +328,8 @@ proptest! {
             let Ok(entry) = codec::decode_entry(&bytes) else { continue };
             let mut collector = ReplyCollector::default();
             match machine.apply(&mut tables, LogIndex(*index), &entry, &mut collector) {
-                // A node stops at a level that it doesn't know.
+                // The corrupted entry has raised the cluster's level beyond what this release
+                // supports. A real node would stop here, so end the replay.
                 Err(ApplyError::UnsupportedLevel(_)) => break,
                 applied => applied.unwrap(),
             }
@@ -488,7 +493,8 @@ fn commands_beyond_the_entry_limit_are_refused() {
     let entry = Entry { stamp: world::T0, lease_advance: DurationMs(0), commands };
     assert!(codec::decode_entry(&codec::encode_entry(&entry)).is_err());
 
-    // Such an entry doesn't decode, so apply it directly.
+    // The decoder rejects an entry with too many commands, so pass the entry directly to the state
+    // machine.
     let mut collector = ReplyCollector::default();
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
@@ -503,7 +509,8 @@ fn commands_beyond_the_entry_limit_are_refused() {
 fn lock_queue_serves_10000_waiters_and_refuses_more() {
     let mut world = World::default();
 
-    // The first byte of a key is its row kind. The kinds that locks use begin at 0x4b.
+    // Count the rows that may belong to locks. The first byte of a row's key is the row kind, and
+    // the row kinds for locks begin at 0x4b.
     let rows_before = world.tables.rows().filter(|(key, _)| key[0] >= 0x4b).count();
     let max = jeton_core::limits::LOCK_WAITERS_MAX as usize;
 

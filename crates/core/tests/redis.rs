@@ -195,7 +195,8 @@ fn command_and_key_encodings_are_stable() {
     lines.push(("run keys".to_owned(), hex::encode(&codec::encode_entry(&atomic_batch))));
     state.apply_entry(atomic_batch.commands.clone());
 
-    // Flush database 0. Without a sweep, this leaves the flushed key and a flush marker.
+    // Store a key in Redis database 0, and flush that database. No sweep runs, so the tables keep
+    // both the key's row and the row that records the flush.
     let set_and_flush = ["SET b v", "FLUSHDB"].map(|line| parse(line, 0).0.unwrap());
     state.execute(run_keys(set_and_flush[..1].to_vec())).unwrap();
     state.execute(run_keys(set_and_flush[1..].to_vec())).unwrap();
@@ -224,7 +225,7 @@ fn command_and_key_encodings_are_stable() {
     }
 }
 
-/// A failed move must not remove data from the source key.
+/// A Redis command that fails to move data to another key must leave that data in the source key.
 #[test]
 fn a_refused_command_changes_nothing() {
     let mut state = State::new();
@@ -233,7 +234,8 @@ fn a_refused_command_changes_nothing() {
         unwrap_replies(state.execute(run_keys(vec![parse(line, 0).0.unwrap()]))).swap_remove(0)
     };
 
-    // At this level, a list can hold one such element but not two, and the name is too long.
+    // Under the limits of `Level::OF_KEYS`, a list can hold `large_element` once but not twice, and
+    // `long_name` is too long for a key name.
     let large_element = "x".repeat(200_000);
     let long_name = "x".repeat(2_000);
     for line in [
@@ -287,8 +289,9 @@ proptest! {
         let mut unswept = State::new();
         for state in [&mut swept, &mut unswept] {
             state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
-            // The first entry looks like a clock jump, after which the sweep removes nothing for a
-            // while. Advance in small steps until that period is over.
+            // The state machine treats the timestamp of its first log entry as a clock jump, and
+            // sweeps remove nothing for a while after a jump. Wait out that period, in steps that
+            // are too small to count as further jumps.
             for _ in 0..11 {
                 state.now = state.now.plus(DurationMs(59_000));
                 state.execute(Operation::DigestAt).unwrap();

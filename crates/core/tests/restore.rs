@@ -118,7 +118,8 @@ impl World {
         };
         change(&mut put);
 
-        // The offset of 100 avoids the request numbers that the tests choose themselves.
+        // Derive the request number from the log index. Adding 100 avoids collisions with the small
+        // request numbers that the tests pass explicitly.
         self.execute(self.index as u8 + 100, 0, Operation::PutRecord(Box::new(put)))
     }
 
@@ -214,14 +215,17 @@ fn one_time_proof_that_may_predate_the_restore_is_refused_as_a_replay() {
     let recorded_expiry = time_after(&world, 700_000);
     assert_eq!(world.present_proof(2, 0, recorded_expiry), Ok(Done::Fresh));
 
-    // A proof that expires within ten minutes of the restore may have been used after the backup.
+    // A one-time proof is valid for at most ten minutes. If it expires within ten minutes of the
+    // restore, the old cluster may have accepted it after the backup, so the restored cluster
+    // refuses it as a replay.
     let mut restored = world.restore(false);
     let early_expiry = time_after(&restored, 600_000);
     let late_expiry = time_after(&restored, 600_001);
     assert_eq!(restored.present_proof(3, 0, early_expiry), Err(Refusal::Replay));
     assert_eq!(restored.present_proof(4, 0, late_expiry), Ok(Done::Fresh));
 
-    // If the restore keeps logins, only proofs recorded in the backup count as replays.
+    // A restore with `keep_logins` refuses a one-time proof as a replay only if the backup shows
+    // that the proof was used.
     let mut with_logins_kept = world.restore(true);
     assert_eq!(with_logins_kept.present_proof(3, 0, early_expiry), Ok(Done::Fresh));
     assert_eq!(with_logins_kept.present_proof(2, 0, recorded_expiry), Err(Refusal::Replay));
@@ -242,8 +246,9 @@ fn one_time_proof_issued_after_the_restore_is_accepted_once() {
         restored.execute(request, 0, Operation::SeenOnce(command))
     };
 
-    // A proof must be issued more than a minute after the restore, because its issuer's clock may
-    // be ahead. An issue time far in the future is not trusted either.
+    // The restored cluster accepts these one-time proofs only if their issue time is more than a
+    // minute after the restore, because the clock that dated them may be ahead. The cluster also
+    // refuses an issue time that is far in the future.
     assert_eq!(present(2, 1, Some(60_000)), Err(Refusal::Replay), "within the clock skew");
     assert_eq!(present(3, 2, Some(200_000)), Err(Refusal::Replay), "too far in the future");
     assert_eq!(present(4, 3, Some(60_001)), Ok(Done::Fresh));
@@ -251,8 +256,9 @@ fn one_time_proof_issued_after_the_restore_is_accepted_once() {
     assert_eq!(present(5, 3, Some(60_001)), Err(Refusal::Replay));
 }
 
-/// A new cluster can't vouch for access tokens that were issued before it was formed.
-/// `forming::horizon` returns that time limit, or 0 if none applies.
+/// A new cluster can't know whether access tokens from before its creation were revoked.
+/// `forming::horizon` returns the earliest issue time that the cluster accepts, or 0 if there is no
+/// such limit.
 #[test]
 fn earliest_token_issue_time_applies_only_to_new_clusters_and_tolerates_bad_clocks() {
     let horizon = |world: &World, formed_at, host_now| {
@@ -271,7 +277,8 @@ fn earliest_token_issue_time_applies_only_to_new_clusters_and_tolerates_bad_cloc
     assert!(horizon(&world, later, later) < created_at, "the cluster id's timestamp is too late");
     assert!(horizon(&world, NOW, NOW.minus(hour)) < NOW.minus(hour), "host clock was set back");
 
-    // A restored cluster has no such limit.
+    // A cluster that was restored from a backup sets no lower limit on the issue time of access
+    // tokens.
     for keep_logins in [false, true] {
         assert_eq!(horizon(&world.restore(keep_logins), NOW, later), UnixMs(0));
     }
@@ -310,7 +317,8 @@ fn restore_revokes_sessions_unless_logins_are_kept() {
     let pre_backup_position = Position::new(0, LogIndex(world.index + 1), 0);
     world.execute(2, 0, session("s", None)).unwrap();
 
-    // The restore revokes the session, and refuses new sessions from an earlier authentication.
+    // The restore revokes the existing session. The restored cluster also refuses to create a
+    // session from an authentication that happened before the backup.
     let mut restored = world.restore(false);
     for (request_number, command) in
         [(3, touch()), (4, session("made of an old one", Some(pre_backup_position)))]
@@ -349,7 +357,7 @@ fn restore_revokes_expiring_records_even_from_an_older_level() {
     assert_eq!([restored.has_record("session"), restored.has_record("client")], [false, true]);
     assert_eq!(level::in_force(&restored.tables).unwrap(), Level::KNOWN);
 
-    // A write that is based on an authentication before the restore is refused.
+    // The restored cluster refuses to store a record whose user authenticated before the restore.
     let late_write = restored.put("session", |put| {
         set_one_day_lifetime(put);
         put.authenticated_at = Some(pre_backup_position);
@@ -357,7 +365,8 @@ fn restore_revokes_expiring_records_even_from_an_older_level() {
     assert!(matches!(late_write, Err(Refusal::Revoked(_))), "{late_write:?}");
     assert!(!restored.restore(true).has_record("session"), "a second restore revived the record");
 
-    // The revoked record's key can be reused, and a permanent record can be given a lifetime.
+    // Records with a lifetime can be written again after the restore: both over the revoked
+    // `session` record, and over the permanent `client` record.
     for kind in ["session", "client"] {
         restored.put(kind, set_one_day_lifetime).unwrap();
         assert!(restored.has_record(kind), "{kind}");
@@ -389,12 +398,14 @@ fn restore_uses_record_kind_declarations_from_the_backup() {
     };
     world.put("consent", assign_to_alice).unwrap();
 
-    // Only the record that is declared not to be a login, and has no subject, survives.
+    // Only the `denied` record survives the restore, because its kind is declared with `logins:
+    // false` and the record has no subject.
     let kinds = ["denied", "session", "api-token", "consent"];
     let mut restored = world.restore(false);
     assert_eq!(kinds.map(|kind| restored.has_record(kind)), [true, false, false, false]);
 
-    // Changed declarations don't affect the past restore, only the next one.
+    // Changing a record kind's `logins` setting doesn't change which records the completed restore
+    // has revoked. The new setting applies only to the next restore.
     declare(&mut restored, "denied", true);
     declare(&mut restored, "session", false);
     declare(&mut restored, "api-token", false);
@@ -429,7 +440,8 @@ fn second_restore_does_not_revive_one_time_records() {
     let mut world = World::new();
     world.put("invitation", |_| {}).unwrap();
 
-    // A second record with a precondition shows the restore that this kind is for one-time use.
+    // Store a second `invitation` record, this time with a precondition. From that precondition,
+    // the restore infers that all records of this kind are for one-time use.
     let use_second_key = |put: &mut PutRecord| put.key = KeyDigest([2; 16]);
     let put_result = world.put("invitation", |put| {
         use_second_key(put);
@@ -438,8 +450,8 @@ fn second_restore_does_not_revive_one_time_records() {
     put_result.unwrap();
 
     let mut restored = world.restore(false);
-    // Overwrite the second record without its precondition. The next backup then contains no sign
-    // that this kind is for one-time use.
+    // Overwrite the only record that had a precondition. The next restore then can't infer from a
+    // precondition that `invitation` records are for one-time use.
     restored.put("invitation", use_second_key).unwrap();
     assert!(!restored.restore(false).has_record("invitation"));
 }
@@ -461,7 +473,8 @@ fn restored_record_cannot_be_consumed_until_it_is_rewritten() {
         keep_value: false,
     }));
 
-    // The old cluster may have consumed the record after the backup, so this could be a second use.
+    // The restored cluster refuses to consume the record, because the old cluster may already have
+    // consumed it after the backup was taken.
     assert_eq!(restored.execute(2, 0, consume.clone()), Err(Refusal::NotFound));
     restored.put("invitation", |_| {}).unwrap();
     restored.execute(3, 0, consume).unwrap();
@@ -493,7 +506,8 @@ fn request_sent_before_a_restore_is_refused_as_stale() {
         let mut restored = world.restore(keep_logins);
         let expiry = restored.now.plus(DurationMs(700_000));
 
-        // The request arrives 1,000 ms after the restore, so at an age of 1,001 ms it predates it.
+        // The request arrives 1,000 ms after the restore. With an age of 1,001 ms, the request was
+        // first sent before the restore, so it is refused as stale.
         assert_eq!(
             restored.present_proof(2, 1_001, expiry),
             Err(Refusal::StaleRequest),
@@ -551,18 +565,21 @@ fn status_list_indices_are_not_reused_after_a_restore() {
         let mut restored_early = world.restore(keep_logins);
         let (list, known_index) = track(&mut world, 4);
         assert_eq!(list, 0);
-        // This backup contains no tracked token. The old cluster may have used list 0 after the
-        // backup, so the restored cluster treats that list as lost.
+        // `restored_early` comes from a backup in which no token had a status list index yet. The
+        // old cluster may have assigned indices in list 0 after that backup, so the restored
+        // cluster marks those indices as lost, and doesn't assign them again.
         let allocation = tracked::load_slots(&restored_early.tables, &tenant()).unwrap();
         assert!(allocation.has_list(0) && allocation.has_lost(0));
         assert_eq!(track(&mut restored_early, 5).0, 64);
 
         let mut restored = world.restore(keep_logins);
-        // This index is assigned after the backup, so the restored state doesn't know it.
+        // The old cluster assigns one more status list index after the backup. The restored cluster
+        // doesn't know about that index.
         assert_eq!(track(&mut world, 5).0, 0);
         let (list, _) = track(&mut restored, 6);
-        // Filling a list takes more than a second, so the restore skips one list for each second of
-        // the backup's age, which is a minute.
+        // The restore skips all status lists that the old cluster may have used after the backup.
+        // Filling a list takes more than a second, so it skips one list per second of the backup's
+        // age. This backup is one minute old.
         assert_eq!(list, 62);
         let allocation = tracked::load_slots(&restored.tables, &tenant()).unwrap();
         let lost = [(1, list * STATUS_LIST_LEN)];
@@ -570,8 +587,9 @@ fn status_list_indices_are_not_reused_after_a_restore() {
         assert!(!allocation.has_lost(0) && allocation.has_lost(1) && !allocation.has_lost(list));
         assert!(allocation.has_list(list) && !allocation.has_list(list + 1));
 
-        // Every token that may have been issued after the backup is denied. The restore also
-        // revokes the known token, unless it keeps the tenant's logins.
+        // The status list denies every index that the old cluster may have assigned after the
+        // backup. The one token that is in the backup is denied too, unless the restore keeps the
+        // tenant's logins.
         let mut first_list = StatusList::new(0);
         while !first_list
             .update_step(&restored.tables, restored.machine.meta(), &tenant(), 100)

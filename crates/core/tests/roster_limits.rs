@@ -68,12 +68,13 @@ fn first_capped_login_evicts_up_to_the_roster_size_limit() {
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::EvictOldest)), "ROSTER_MEMBERS_MAX");
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::Deny)), "ROSTER_MEMBERS_MAX");
 
-    // Revoked families don't count, so after a revocation the roster can be filled exactly to its
-    // limit.
+    // Revoked families don't count towards `ROSTER_MEMBERS_MAX`. Revoke all families, and then
+    // create exactly that many active families.
     logins.revoke_all();
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX);
 
-    // The cap of three leaves the new family and two old ones.
+    // With a cap of three, only the new family and two old families stay active. All other families
+    // are evicted.
     assert_eq!(
         evicted_count(logins.create_capped(CapPolicy::EvictOldest)),
         limits::ROSTER_MEMBERS_MAX - 2
@@ -92,7 +93,8 @@ fn first_capped_login_scans_a_bounded_number_of_families() {
     logins.revoke_all();
     assert_eq!(evicted_count(logins.create_capped(CapPolicy::Deny)), 0, "all are revoked");
 
-    // With one more family, the scan exceeds its limit, even though all families are revoked.
+    // With more than `ROSTER_SEARCH_MAX` families to scan, a login with a cap is refused, even
+    // though all of those families are revoked.
     let mut logins = LoginFixture::new();
     logins.create_uncapped(limits::ROSTER_SEARCH_MAX + 1);
     logins.revoke_all();
@@ -107,7 +109,9 @@ fn oversized_roster_is_dropped_and_rebuilt() {
     let cap_reached = Err(Refusal::CapReached { max: 3 });
     assert_eq!(logins.create_capped(CapPolicy::Deny), cap_reached, "the roster is at its limit");
 
-    // One more family drops the roster, and there are too many families to rebuild it.
+    // The roster, which lists the families that count towards the subject's cap, is full. Creating
+    // one more family discards the roster. A login with a cap then fails, because there are too
+    // many families to rebuild the roster.
     logins.create_uncapped(1);
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::Deny)), "ROSTER_MEMBERS_MAX");
 

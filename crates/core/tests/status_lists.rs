@@ -20,7 +20,8 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("create f", "family=f", "suspend family=f", "resume family=f"),
     ("create f", "family=f", "suspend tenant", "resume tenant"),
     ("create f ip=10.0.0.7", "family=f", "cut ip=10.0.0.0/8", ""),
-    // The session is on another device than its family.
+    // The family is bound to a session on a different device. Revoking the session's device must
+    // also invalidate the family's access token.
     (
         "session s subject=alice device=desk ; create f session=s device=phone",
         "family=f",
@@ -28,18 +29,21 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "",
     ),
     ("session s subject=alice ; create f session=s", "family=f", "end s", ""),
-    // An exchanged token ends with its parent.
+    // Family `f` comes from a token exchange, so its access token is revoked together with the
+    // parent family `p`.
     ("create p client=app ; create f parent=p client=api", "family=f", "revoke p", ""),
     ("create p client=app ; create f parent=p client=api", "family=f", "cut client=app", ""),
     ("create p grant=g ; create f parent=p", "family=f", "end-grant g", ""),
-    // The family or session in the token's claims is created only after the token was tracked, and
-    // has a different client or subject than the token claims.
+    // In these cases, the token is added to the status list before the family or session in its
+    // claims exists. That family or session is then created with a client or subject that differs
+    // from the token's claims.
     ("", "family=f subject=alice client=web", "create f client=app ; cut client=app", ""),
     ("", "session=s subject=alice client=web", "session s subject=bob ; cut subject=bob", ""),
 ];
 
-/// A token has an indirect root if something that its claims don't name can revoke it, such as a
-/// parent family. Only such tokens must be checked again after every revocation.
+/// An access token has an indirect root if it can be revoked through something that its claims
+/// don't name, such as a parent family. Only tokens with an indirect root need their status list
+/// bit recomputed after every revocation.
 #[test]
 fn tracked_token_is_flagged_if_its_claims_omit_a_root() {
     for (setup, token, has_indirect_roots) in [

@@ -124,7 +124,7 @@ impl Replies for FollowerReplies {
     fn event(&mut self, _: Event) {}
 }
 
-/// The interpreter's state while it runs a story against a store.
+/// The state of the interpreter while it runs a story (a test script of commands) against a store.
 pub struct Story<S> {
     store: S,
     /// A second replica, which must stay identical to `store`.
@@ -142,9 +142,11 @@ pub struct Story<S> {
     /// Families whose tokens are opaque.
     opaque: BTreeSet<String>,
     request_count: u64,
-    /// The listing of records that `more` continues.
+    /// The paginated listing of records in progress. The script command `more` fetches its next
+    /// page.
     listing: Option<records::Listing>,
-    /// The number of racing rotations that the `crowd` command has generated.
+    /// The number of rotations generated so far by the script command `crowd`, which rotates one
+    /// token many times to simulate a race.
     racing_rotation_count: u64,
     /// Which operations have returned which replies.
     coverage: ReplyCoverage,
@@ -203,7 +205,8 @@ impl<S: Store> Story<S> {
         self.coverage.all
     }
 
-    /// Returns the pairs of operation and reply since the last call, in order.
+    /// Returns the operation name and reply label of each reply since the previous call of this
+    /// method, oldest first.
     pub fn take_replies(&mut self) -> Vec<(String, String)> {
         std::mem::take(&mut self.coverage.replies)
     }
@@ -212,7 +215,8 @@ impl<S: Store> Story<S> {
     pub fn execute(&mut self, line: &str) -> String {
         let mut out = String::new();
 
-        // These commands have their own syntax, or expand into other commands.
+        // First handle the script commands that the general parser can't: they have their own
+        // syntax, or expand into several other commands.
         if let Some(spin) = line.strip_prefix("spin ") {
             return self.rotate_repeatedly(spin);
         }
@@ -290,7 +294,9 @@ impl<S: Store> Story<S> {
         clock_output
     }
 
-    /// Executes `run 10`: 10 idle minutes with one digest entry per minute.
+    /// Executes a script command such as `run 10`, which simulates 10 minutes without requests.
+    /// Each minute, it advances the clock and applies one log entry that only requests a state
+    /// digest.
     fn idle_for_minutes(&mut self, minutes: &str) -> String {
         let minutes = 0..minutes.parse::<u32>().unwrap();
         let mut clock_output = String::new();
@@ -312,8 +318,8 @@ impl<S: Store> Story<S> {
         losers.map(rotate).last().unwrap()
     }
 
-    /// Returns the request id and age given by `id=` and `age=`. The default is a new id, and
-    /// `id=none` omits it.
+    /// Returns the request id and request age from a script command's options `id=` and `age=`.
+    /// Generates a new id if `id=` is missing, and returns `None` for `id=none`.
     fn request(&mut self, words: &StoryCommand) -> Option<RequestName> {
         if words.get("id") == Some("none") {
             return None;
@@ -446,7 +452,8 @@ impl<S: Store> Story<S> {
     fn build_create_family(&mut self, words: &StoryCommand) -> CreateFamily {
         let name = words.noun().to_owned();
 
-        // With `again=`, the name is reused for a new family, so forget the old tokens.
+        // The option `again=` creates a new family under the name of an earlier family, so forget
+        // the earlier family's tokens.
         if words.get("again").is_some() {
             self.tokens.retain(|(known, _), _| *known != name);
         }
@@ -511,7 +518,8 @@ impl<S: Store> Story<S> {
         let (commands, words): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
         let commands: Vec<_> = commands.into_iter().map(Arc::new).collect();
 
-        // A node first tries to serve a rotation without a log entry. Do that for comparison.
+        // A real node first tries to answer a rotation from its state, without a log entry. Do the
+        // same here, to compare that result with the reply from applying the entry.
         let read_path_result = match &commands[..] {
             [only] => self.try_read_path(only),
             _ => None,
@@ -537,7 +545,8 @@ impl<S: Store> Story<S> {
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
         assert_eq!(meta.rows, digests.fold(0_u128, u128::wrapping_add), "digest mismatch");
 
-        // If the rotation needed no entry, applying one must give the same reply and no effect.
+        // If the rotation could be answered without a log entry, then applying it through the log
+        // must give the same reply, change no rows and emit no events.
         if let Some(RotationRead::Settled(reply)) = &read_path_result {
             assert_eq!(reply.outcome, collector.replies[0].outcome, "the read path disagrees");
             assert_eq!(rows_before.as_ref(), Some(&rows), "a read-path reply changes no rows");

@@ -73,9 +73,9 @@ fn revoke_by_address(state: &mut State, name: &str) {
     state.execute(Operation::SweepRevocation(sweep)).unwrap();
 }
 
-/// Creates rows of every kind that the subject index covers, with ids starting at `first_id`. The
-/// exception is an ended family that the sweep has removed from the family indexes, which has its
-/// own test.
+/// Creates rows for the subject `name`, with ids starting at `first_id`. The rows cover every case
+/// that the subject index handles, except for an ended family that the sweep has removed from the
+/// family indexes. That case has its own test.
 fn create_indexed_data(state: &mut State, name: &str, first_id: u64) {
     let key = format!("session:{name}");
     state.execute(redis(&format!("SET {key} v EX 1000"), &key, Some(name))).unwrap();
@@ -84,7 +84,8 @@ fn create_indexed_data(state: &mut State, name: &str, first_id: u64) {
     create_personal_data(state, name, first_id);
 }
 
-/// Counts of table reads, writes and bytes.
+/// The cost of an operation: the number of table reads, the number of table writes, and the bytes
+/// that they transfer.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
 struct Work {
     reads: usize,
@@ -161,7 +162,8 @@ fn apply_counted(state: &mut State, operation: Operation) -> (Done, Work) {
     (collector.replies.remove(0).outcome.unwrap(), tables.work.get())
 }
 
-/// Erases alice. Returns the work of each entry.
+/// Erases the subject `alice` in as many log entries as needed. Returns the counts of table
+/// accesses for each entry.
 fn counted_erasure(state: &mut State) -> Vec<Work> {
     let mut cursor = None;
     let mut steps = Vec::new();
@@ -178,7 +180,8 @@ fn counted_erasure(state: &mut State) -> Vec<Work> {
     }
 }
 
-/// Exports alice. Returns her rows in the order of their keys, and the work of each page.
+/// Exports the data of the subject `alice`. Returns her rows in key order, and the counts of table
+/// accesses for each page of the export.
 fn counted_export(state: &mut State, rows_max: usize) -> (Vec<SubjectRow>, Vec<Work>) {
     let mut cursor = None;
     let mut exported_rows = Vec::new();
@@ -211,7 +214,8 @@ fn is_backfilling(state: &State) -> bool {
 fn without_index(state: &State) -> State {
     let mut tables = MemTables::new();
 
-    // The expiry entries without a tenant are those that schedule the backfill.
+    // Find the rows that schedule the backfill of the subject index. They are the only rows in the
+    // expiry index that belong to no tenant.
     let backfill = keys_of_kind(state, "expiry").into_iter();
     let backfill: Vec<_> = backfill.filter(|key| inspect::owning_tenant(key).is_none()).collect();
 
@@ -227,8 +231,9 @@ fn without_index(state: &State) -> State {
     State { machine: Machine::restore(state.machine.meta()), tables, ..*state }
 }
 
-/// Raises the level and finishes the backfill of the subject index. An erasure completes the
-/// backfill first, so this function erases a subject that has no rows.
+/// Raises the cluster's level, and adds all existing rows to the subject index. Every erasure
+/// finishes that backfill before it starts, so this function triggers the backfill by erasing a
+/// subject that has no rows.
 fn complete_index(state: &mut State) {
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     erase_all(state, "zelda", 1_000);
@@ -246,8 +251,9 @@ fn create_unrelated_families(state: &mut State, tenant: &str, families: u64) {
 
 #[test]
 fn erasure_and_export_cost_is_independent_of_other_subjects() {
-    // Returns the reads and writes of an export and of an erasure, and the number of entries that
-    // the erasure takes without the index.
+    // Measures an export and an erasure of Alice while `others` other subjects exist. Returns the
+    // table reads and writes of both, and the number of log entries that the erasure needs without
+    // the subject index.
     let measure = |others: u64| {
         let mut state = state_at(Level::KNOWN);
         create_indexed_data(&mut state, "alice", 1);
@@ -305,8 +311,9 @@ fn subject_index_adds_no_cost_to_frequent_writes() {
     };
 
     let mut expected = measure(UNINDEXED_LEVEL);
-    // At the newer level, a login makes one more read, which is unrelated to the index. It checks
-    // whether the replay of an authorization code has already revoked the family's id.
+    // At the newest level, creating a family costs one more read, which is unrelated to the subject
+    // index. That read checks whether a replayed authorization code has already revoked the new
+    // family's id.
     expected[0].0 += 1;
     assert_eq!(measure(Level::KNOWN), expected);
 }
@@ -331,7 +338,8 @@ fn each_export_backfill_and_erasure_step_touches_at_most_two_mebibytes() {
             .unwrap();
     }
 
-    // Measure an export without the index, the backfill, an indexed export, and the erasure.
+    // Count the table accesses of four phases: an export without the subject index, the backfill of
+    // that index, an export with the index, and an erasure.
     let (unindexed, mut steps) = counted_export(&mut state, 1_000);
     steps.push(apply_counted(&mut state, Operation::RaiseLevel(Level::KNOWN)).1);
     while is_backfilling(&state) {
@@ -450,8 +458,8 @@ fn restore(state: &mut State, keep: bool) {
 /// An event type, a subject index, and two random numbers that select ids and variants.
 type Event = (u8, usize, u64, u64);
 
-/// Applies one event of a random history.
-/// Many random operations are invalid in the current state, so refusals are ignored.
+/// Applies one randomly generated operation to `state`. Refusals are ignored, because many random
+/// operations are invalid in the current state.
 fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): Event) {
     let name = ["alice", "alice", "bobby", "carol"][subject_number];
     let session_id = |nth: u64| SessionId::new(&format!("sid-{}", nth % 4)).unwrap();
@@ -522,7 +530,8 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
             );
         }
         28 => {
-            // Let the clock jump ahead. Event 29 sets it back.
+            // Move the clock two days ahead. The next match arm, event type 29, sets the clock
+            // back.
             state.now = state.now.plus(DurationMs::from_secs(2 * DAY_S));
             Operation::DigestAt
         }
@@ -541,9 +550,10 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
 proptest! {
     #![proptest_config(crate::properties::config())]
 
-    /// Raises the level at a random point of a random history. Afterwards, an export and an erasure
-    /// must find the same rows as the full scan of release 0.2.0, and the index must equal one that
-    /// is rebuilt from scratch.
+    /// Raises the cluster's level, which enables the subject index, at a random point in a random
+    /// sequence of operations. Afterwards, an export and an erasure must find the same rows as the
+    /// full table scan of release 0.2.0. The subject index must also equal an index that is rebuilt
+    /// from scratch.
     #[test]
     fn subject_index_matches_a_full_scan(
         events in prop::collection::vec((0_u8..34, 0_usize..4, 0_u64..24, 0_u64..256), 20..120),
@@ -561,7 +571,8 @@ proptest! {
         }
 
         complete_index(&mut state);
-        // Lift any suspension first, because only release 0.2.0 would erase it.
+        // Resume Alice in case she is suspended. Only the erasure of release 0.2.0 removes a
+        // suspension, so the two states compared below would otherwise differ.
         resume(&mut state, "alice");
 
         let mut unindexed = without_index(&state);

@@ -62,10 +62,12 @@ proptest! {
         let other_rows = rows(&world, false);
         let now = world.machine.meta().clock;
 
-        // An interrupted deletion stops after its first step.
+        // Run the steps of the tenant's deletion until it is complete. With `is_interrupted`, stop
+        // after the first step.
         while apply(&mut world, DurationMs(0), deletion(rows_max)) && !is_interrupted {}
         if is_interrupted {
-            // A restore, lease expiry and a clock correction must handle a half-deleted tenant.
+            // The tenant may now be partly deleted. Restoring a backup, expiring leases and setting
+            // the clock back must all work in that state.
             assert_restored_state_works(&world, true);
             apply(&mut world, DAY, Operation::ExpireLeases(Sweep { rows_max }));
             apply(&mut world, DurationMs(0), Operation::SetClockBack(SetClockBack { to: now }));
@@ -75,8 +77,8 @@ proptest! {
             prop_assert_eq!(rows(&world, false), other_rows);
         }
 
-        // Jump 40 days ahead. Then advance in small steps, because the sweep waits until the new
-        // time is accepted.
+        // Move the clock 40 days ahead. Sweeps remove nothing for a while after such a clock jump,
+        // so let another 15 minutes pass in small steps.
         for delay in [DurationMs(40 * DAY.0)].into_iter().chain([DurationMs(30_000); 30]) {
             apply(&mut world, delay, Operation::DigestAt);
         }

@@ -21,18 +21,20 @@ use crate::world::{self, Step, World, part_steps, record_steps, steps};
 #[derive(Debug, Default)]
 struct OutcomeCounts {
     committed: usize,
-    /// Aborted by an operation that gets the same reply outside a transaction.
+    /// The number of transactions that were aborted by an operation which fails in the same way
+    /// outside a transaction.
     aborted_as_standalone: usize,
-    /// Aborted by an operation that fails because of earlier writes of the transaction.
+    /// The number of transactions that were aborted by an operation which failed because of earlier
+    /// writes in the same transaction.
     aborted_by_own_writes: usize,
-    /// A comparison failed, so the `otherwise` branch ran.
+    /// The number of transactions in which a comparison failed, so that the `otherwise` branch ran.
     unmet: usize,
-    /// The transaction was refused as a whole.
+    /// The number of transactions that were refused as a whole.
     refused: usize,
 }
 
-/// Returns two worlds with the same history: one runs a transaction, and the other runs its
-/// operations individually.
+/// Returns two state machines that have both applied `history`. The caller runs a transaction on
+/// the first, and the same operations as separate commands on the second.
 fn identical_worlds(history: &[Step]) -> (World, World) {
     let mut transactional = World::default();
     let mut standalone = World::default();
@@ -50,7 +52,8 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &m
     let compare = transactional.comparisons(compared);
     let parts = transactional.parts(parts);
 
-    // Building operations can change the model, so build the comparisons in both worlds.
+    // Building the comparisons can change the test model. Build them in `standalone` too, and
+    // discard the result, so that its model stays equal to that of `transactional`.
     let _ = (standalone.comparisons(compared), standalone.parts(&[]));
     if parts.is_empty() {
         return;
@@ -63,7 +66,8 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &m
 
     match &reply.outcome {
         Ok(Done::Transacted(done)) => {
-            // The `otherwise` branch consists of the first operation.
+            // Select the operations that the transaction ran. In this test, the `then` branch holds
+            // all of `parts`, and the `otherwise` branch holds only the first operation.
             let branch = if done.unmet.is_none() { &parts[..] } else { &parts[..1] };
             counts.unmet += usize::from(done.unmet.is_some());
             match &done.ran {
@@ -88,8 +92,9 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &m
                     assert_eq!(transactional.observable_state(), standalone.observable_state());
                 }
                 TransactionRun::Stopped { operation, answer } => {
-                    // Run only the refused operation. If it gets the same reply, its side effects
-                    // must be all that the transaction has left.
+                    // Run the operation that aborted the transaction as a separate command. If it
+                    // gets the same reply there, both state machines must have the same rows,
+                    // because the transaction's other operations were rolled back.
                     let part = &branch[*operation as usize];
                     let (standalone_replies, standalone_events) =
                         standalone.apply(vec![World::standalone_with_same_id(&command, part)]);
@@ -120,8 +125,9 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &m
         Ok(other) => panic!("{other:?}"),
     }
 
-    // A retry changes nothing, emits no events and gets the same reply. A rate-limited request is
-    // evaluated again, and is still rate-limited.
+    // Retrying the transaction must change no rows, emit no events and return the same reply. The
+    // replies are not compared for a rate-limited transaction, whose retry is evaluated and
+    // rate-limited anew.
     let after = transactional.tables.clone();
     let (repeated, events) = transactional.apply(vec![command]);
     assert_eq!(transactional.tables, after, "a retry changes nothing");
@@ -239,7 +245,8 @@ fn comparisons_per_transaction_are_limited() {
 /// record.
 #[test]
 fn transaction_reply_size_is_limited() {
-    // Test the limit of earlier releases, and the limit after the level is raised.
+    // The maximum reply size depends on the cluster's level. Test the 192 KiB of earlier releases,
+    // and the limit that applies from `Level::OF_GRANTS` on.
     assert_reply_size_limit(192 * 1024, None);
     assert_reply_size_limit(limits::TRANSACTION_REPLY_BYTES_MAX, Some(Level::OF_GRANTS));
 }
@@ -247,8 +254,9 @@ fn transaction_reply_size_is_limited() {
 fn assert_reply_size_limit(max: usize, level: Option<Level>) {
     let third = max / 3;
 
-    // Consumes three records in one transaction, and then the third one again. Returns both
-    // outcomes. The argument is the size of the third record.
+    // Consumes three records in one transaction, and then tries to consume the third record in a
+    // second transaction. Returns the outcomes of both transactions. `last_len` is the size of the
+    // third record.
     let run = |last_len: usize| {
         let mut world = World::default();
         if let Some(level) = level {
@@ -272,7 +280,8 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
         other => panic!("{other:?}"),
     };
 
-    // Measure a smaller reply, to compute the record size that reaches the limit exactly.
+    // Do a trial run whose reply is below the size limit. From its size, compute the record size at
+    // which the reply is exactly `max` bytes.
     let trial_len = third - 4 * 1024;
     let exact_len = trial_len + (max - encoded_len(&run(trial_len).0));
     let (consumed, repeated) = run(exact_len);
@@ -280,7 +289,8 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
     let Ok(Done::Transacted(done)) = repeated else { panic!("{repeated:?}") };
     assert!(matches!(done.ran, TransactionRun::Stopped { .. }));
 
-    // One byte more is refused, so the third record can still be consumed afterwards.
+    // With one more byte in its reply, the transaction is refused and consumes nothing. A second
+    // transaction can therefore still consume the third record.
     let (refused, repeated) = run(exact_len + 1);
     let limit = "TRANSACTION_REPLY_BYTES_MAX";
     assert!(matches!(refused, Err(Refusal::LimitReached { limit: name, .. }) if &*name == limit));

@@ -87,7 +87,8 @@ fn check_coverage(names: &[&str]) {
     let operations: BTreeSet<_> = coverage.keys().map(|(operation, _)| operation.clone()).collect();
     let replies: BTreeSet<_> = coverage.keys().map(|(_, reply)| strip_qualifier(reply)).collect();
 
-    // Every operation must occur. `RevokeGrant` is recorded as `RevokeWhere`, its API call.
+    // Every operation must occur in some transcript. `RevokeGrant` is exempt, because it is
+    // recorded under the name of its API call, `RevokeWhere`.
     let commands = variants(include_str!("../../types/src/command.rs"), "Operation");
     let is_api_call = |name: &&String| *name != "RevokeGrant";
     let missing: Vec<_> = commands.difference(&operations).filter(is_api_call).collect();

@@ -87,11 +87,12 @@ struct ModelFamily {
     roots: (String, String, Option<String>),
     /// The token digest of each issued generation.
     tokens: Vec<SecretDigest>,
-    /// The position at which the newest token was issued, as an access token would claim it.
+    /// The position at which the family's newest refresh token was issued. An access token from the
+    /// same response would carry this position in its claims.
     issued_position: Position,
     opaque: bool,
-    /// Successors from racing rotations that the family also accepts, each with its generation. The
-    /// newest is last.
+    /// The generation and digest of each additional successor that the family accepts because
+    /// several callers rotated the same token concurrently. The newest successor is last.
     aliases: Vec<(u64, SecretDigest)>,
     /// The position of the family's first revocation.
     revoked_position: Option<Position>,
@@ -120,7 +121,8 @@ pub struct World {
     pending_lease_time: DurationMs,
     locks: locks::LockModel,
     records: records::RecordModel,
-    /// How often each family got a new id, by tenant number and family number.
+    /// How often each family of the test was recreated under a new id, keyed by tenant number and
+    /// family number.
     incarnations: BTreeMap<(u8, u8), u8>,
     sessions: SessionModel,
 }
@@ -156,7 +158,8 @@ impl Default for World {
     }
 }
 
-/// Returns settings with a low ancestor limit, so that chains of opaque tokens reach it.
+/// Returns tenant settings in which `ancestors_max` has its lowest allowed value, so that families
+/// of opaque tokens reach that limit within a test.
 fn settings() -> TenantSettings {
     TenantSettings { ancestors_max: limits::ANCESTORS_MIN, ..TenantSettings::default() }
 }
@@ -181,7 +184,8 @@ fn unwrap_refusal(error: Error) -> Refusal {
 }
 
 impl World {
-    /// Creates a world with only opaque or only native tokens, and without forged tokens.
+    /// Creates a `World` in which all tokens are opaque if `opaque` is true, and native otherwise.
+    /// Its steps never present forged tokens.
     pub fn with_token_kind(opaque: bool) -> Self {
         Self { all_opaque: Some(opaque), ..Self::default() }
     }
@@ -205,8 +209,10 @@ impl World {
         FamilyId(id)
     }
 
-    /// Adjusts the step's action so that it usually targets an active family. An ended or missing
-    /// family is recreated, sometimes under its old id.
+    /// Adjusts a random step's action, so that most steps act on an active family. Rotating a
+    /// family that was never created becomes a creation, and creating an active family usually
+    /// becomes a rotation. An ended family is usually recreated under a new id, and sometimes under
+    /// its old id.
     fn choose_action(&mut self, step: &Step) -> Action {
         let family = self.family_id(step);
         let view = read::family(&self.tables, self.now, &tenant_id(step.tenant), family);
@@ -224,8 +230,9 @@ impl World {
         }
     }
 
-    /// Returns the step's session if it is active, so that a new family is bound to it.
-    /// Occasionally returns an inactive session, to provoke a refusal.
+    /// Chooses the session to bind a new family to. Returns the step's session if that session is
+    /// active. For an inactive session, usually returns `None`, but occasionally returns the
+    /// session to provoke a refusal.
     fn choose_session(&self, step: &Step) -> Option<SessionId> {
         let session = sessions::session_id(step);
         let view = read::session(&self.tables, self.now, &tenant_id(step.tenant), &session);
@@ -233,14 +240,16 @@ impl World {
         (is_active || step.selector % 16 == 15).then_some(session)
     }
 
-    /// Chooses the token that the step presents: current, spent, adopted, unissued or forged.
+    /// Chooses the token that a random step presents. It may be the newest token, a spent token, an
+    /// additional successor from a concurrent rotation, a token that was never issued, or a forged
+    /// token.
     fn token(&self, step: &Step) -> Presented {
         let family = self.family_id(step);
         let model = self.families.get(&(step.tenant, family));
         let tokens = model.map_or(&[][..], |model| &model.tokens);
 
-        // Selector 0 picks the newest token, 1 its predecessor, and so on. After the oldest token
-        // comes a generation that was never issued.
+        // Map `step.selector` to a generation: 0 is the newest token, 1 its predecessor, and so on.
+        // The value after that of the oldest token selects a generation that was never issued.
         let len = tokens.len() as u64;
         let mut generation = (2 * len - u64::from(step.selector) % (len + 1)) % (len + 1);
         if self.all_opaque.is_some() {
@@ -249,7 +258,8 @@ impl World {
         let index = generation as usize;
         let mut digest = tokens.get(index).copied().unwrap_or(SecretDigest([0xee; 16]));
 
-        // Sometimes present the most recently adopted successor instead.
+        // If concurrent rotations have given the family additional successors, sometimes present
+        // the newest of those successors.
         let alias = model.and_then(|model| model.aliases.last());
         if let (0, Some((alias_generation, alias)), None) =
             (step.selector % 3, alias, self.all_opaque)
@@ -396,8 +406,8 @@ impl World {
         let operation = self.operation(step);
         let command = Arc::new(self.command(step, operation));
 
-        // Compute when the cached reply expires. The time counts from the first use of the request
-        // id, which may have been an earlier step.
+        // Compute when the cached reply to this request expires. Its lifetime starts at the first
+        // use of the request id, and an earlier step may have used the same id.
         let cache_ttl = DurationMs(2 * limits::REQUEST_TTL.0);
         let request_id = command.request.as_ref().unwrap().id;
         let first_used = self.request_first_used.entry(request_id.0).or_insert(self.now);
@@ -448,8 +458,9 @@ impl World {
     }
 
     fn apply_and_check(&mut self, step: &Step, command: &Arc<Command>) -> Reply {
-        // A gap between entries counts as an outage, which the next entry records in a row. Let a
-        // no-op do that, so that the checks below see only the writes of the rotation.
+        // The state machine treats a long time between log entries as an outage, and the next entry
+        // writes a row about it. Apply a no-op entry first, so that the checks below don't
+        // attribute that write to the rotation.
         if matches!(command.operation, Operation::Rotate(_))
             && level::in_force(&self.tables).unwrap() >= Level::OF_INTERRUPTED_GRACE
         {
@@ -462,7 +473,8 @@ impl World {
         self.apply_entry(vec![Arc::clone(command)]);
         let reply = self.output.replies.last().unwrap().clone();
 
-        // The read path must request a log entry if and only if the rotation has an effect.
+        // `try_read_path` has evaluated the rotation without a log entry. It must have reported
+        // that an entry is needed if and only if applying the rotation had an effect.
         match read_path_result {
             Some(RotationRead::Settled(settled)) => {
                 assert_eq!(settled.outcome, reply.outcome, "the read path disagrees with the log");
@@ -482,7 +494,8 @@ impl World {
         reply
     }
 
-    /// Evaluates a rotation without a log entry. Returns `None` for other commands.
+    /// Evaluates a `Rotate` command by only reading the state, as a node does before it writes a
+    /// log entry. Returns `None` for other commands.
     fn try_read_path(&self, command: &Command) -> Option<RotationRead> {
         let Operation::Rotate(operation) = &command.operation else { return None };
         let tenant = command.tenant.as_ref().unwrap();

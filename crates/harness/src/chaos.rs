@@ -62,7 +62,8 @@ const OBJECT_TIMEOUT: Duration = Duration::from_secs(180);
 const LOGIN_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while waiting for all nodes to be upgraded.
 const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Node flags for small logs and frequent base files, so that restarts exercise every kind of file.
+/// Flags that make nodes use small log segments and write base files often, so that a restarting
+/// node has to read every kind of data file.
 const NODE_FLAGS: [&str; 5] = [
     "--checkpoint-bytes=1048576",
     "--base-bytes-min=1048576",
@@ -72,7 +73,8 @@ const NODE_FLAGS: [&str; 5] = [
 ];
 /// The flag that tells nodes how to find the user in a Redis session.
 const REDIS_SUBJECTS_FLAG: &str = "--redis-subjects";
-/// The numbers of two more workloads, which follow the object kinds of the `plays` module.
+/// The workload numbers of the Redis apps and the web apps. The numbers below `OBJECT_KINDS` select
+/// the single-object workloads of the `plays` module.
 const REDIS_APPS_KIND: usize = OBJECT_KINDS;
 const WEB_APPS_KIND: usize = OBJECT_KINDS + 1;
 
@@ -88,14 +90,15 @@ pub struct Plan {
     pub nodes: usize,
     /// Simulated round-trip times between the nodes.
     pub round_trips: Option<RoundTrips>,
-    /// Whether local checks are enabled.
+    /// Whether local checks are enabled, so that each node validates tokens and sessions from its
+    /// own state.
     pub local_checks: bool,
     /// Seed of all random choices.
     pub seed: u64,
     /// How long faults are injected. The run continues until each kind has occurred at least once.
     pub duration: Duration,
-    /// The number of concurrent callers in the main workload. The workloads on single objects and
-    /// on the Redis protocol have their own callers.
+    /// The number of concurrent callers in the main workload, which rotates tokens. This number
+    /// doesn't affect the linearizability workloads or the Redis workload.
     pub callers: usize,
     /// The kinds of faults to inject.
     pub faults: BTreeSet<Fault>,
@@ -119,7 +122,8 @@ pub struct Report {
     pub faults: BTreeMap<Fault, FaultCount>,
     /// The faults that can't run on this machine, with the reasons.
     pub skipped: BTreeMap<Fault, String>,
-    /// The longest time without a successful write after a fault was healed, and that fault.
+    /// The longest time that the cluster went without a successful write after a fault was healed,
+    /// together with the kind of that fault.
     pub longest_gap: Option<(Duration, Fault)>,
     /// A description of each violated guarantee.
     pub violations: Vec<String>,
@@ -127,7 +131,7 @@ pub struct Report {
     pub evidence_dir: Option<PathBuf>,
 }
 
-/// How often a fault took effect.
+/// The number of times that one kind of fault was successfully injected.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FaultCount {
     /// The total number of injections.
@@ -312,8 +316,8 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
             report.violations.extend(drill.verdict.violations.iter().map(ToString::to_string));
             None
         }
-        // The drill failed because the cluster did not recover from a fault. The report already
-        // lists that as a violation, so it is not a failure of the run itself.
+        // The main workload failed because the cluster did not recover from a fault. The report
+        // already lists that as a violation, so don't also return an error.
         Err(_) if !report.violations.is_empty() => None,
         Err(error) => Some(error),
     };
@@ -356,7 +360,8 @@ struct Run<'p> {
     resources: &'p NodeResources,
     recorder: Recorder,
     report: Mutex<Report>,
-    /// The number of the next object, which also seeds its workload.
+    /// The number of the next object under test, such as a session or lock. The number is also the
+    /// random seed of the workload on that object.
     next_object: AtomicU64,
     /// Whether all nodes run the binary under test.
     is_upgraded: AtomicBool,
@@ -383,8 +388,9 @@ impl Run<'_> {
             clients.iter().map(|client| client.tenant(tenant)).collect::<Result<_, _>>()?;
         let nodes = cluster.endpoints();
 
-        // With local checks, a node can have stale data only during the first second of a fault.
-        // Run several session workloads at once, so that some logout falls into that second.
+        // With local checks, a node validates logins from its own state, which can be stale only
+        // during the first second of a fault. Run several session workloads at once, so that a
+        // logout is likely to happen in that second.
         let extra_kinds =
             LogoutMethod::ALL.iter().filter(|_| self.plan.local_checks).map(|_| SESSION_KIND);
         let workloads = (0..=WEB_APPS_KIND)
@@ -406,7 +412,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Runs the workload of `kind` on one object after another, until the run ends.
+    /// Repeats the workload number `kind` until the chaos run ends. Each repetition uses a new
+    /// object, such as a new session or lock.
     async fn run_workload(
         &self,
         kind: usize,
@@ -417,7 +424,8 @@ impl Run<'_> {
         let tenant = TENANTS[0].name;
         let redis_nodes = self.has_redis_subjects.then_some(nodes);
         while !self.is_finished.load(Relaxed) {
-            // Older releases don't support all kinds of objects, so wait for the upgrade.
+            // Older releases don't support all operations that these workloads use, so wait until
+            // every node is upgraded.
             if !self.is_upgraded.load(Relaxed) {
                 sleep(UPGRADE_POLL_INTERVAL).await;
                 continue;
@@ -490,15 +498,17 @@ impl Run<'_> {
                 round.shuffle(&mut injector.rng);
             }
 
-            // Every second fault is an upgrade, until all nodes are upgraded.
+            // Alternate between upgrading a node and injecting another fault, until all nodes are
+            // upgraded.
             let fault = match round.pop() {
                 _ if previous_fault != Some(Fault::Upgrade)
                     && !injector.outdated_nodes.is_empty() =>
                 {
                     Fault::Upgrade
                 }
-                // Older releases don't pause the grace during an outage, so they would fail this
-                // fault's check. Upgrade another node instead.
+                // `Fault::Outage` checks that the grace of spent tokens pauses during an outage,
+                // which older releases don't implement. While any node runs an older release,
+                // upgrade a node instead.
                 Some(Fault::Outage) if !injector.outdated_nodes.is_empty() => Fault::Upgrade,
                 Some(fault) => fault,
                 None => {

@@ -33,7 +33,8 @@ use crate::history::{
     Revocation, Target,
 };
 
-/// The number of preceding generations whose rotations are printed with a violation.
+/// A violation report lists the rotations of the affected generation, and of up to this many
+/// earlier generations.
 const PRINTED_GENERATIONS_MAX: u64 = 8;
 /// The maximum number of rotations printed with a violation.
 const PRINTED_ROTATIONS_MAX: usize = 24;
@@ -43,7 +44,8 @@ const PRINTED_ROTATIONS_MAX: usize = 24;
 pub enum Rule {
     /// An acknowledged write is missing or has no effect.
     Lost,
-    /// A token got two successors, or two callers both won its rotation.
+    /// A token got two different successors, or two callers were both answered as the first to
+    /// rotate it.
     DoubleSuccessor,
     /// A login was revoked, although no revocation or token reuse justified it.
     FalseRevocation,
@@ -151,14 +153,14 @@ struct IndexedHistory<'a> {
     by_subject: HashMap<(&'a TenantId, &'a SubjectId), Vec<&'a Revocation>>,
     /// Revocations of one family.
     by_family: BTreeMap<&'a FamilyKey, Vec<&'a Revocation>>,
-    /// The revocations by criteria that name no subject, which may match any family of their
-    /// tenant.
+    /// The revocations whose criteria don't include a subject. Such a revocation may match any
+    /// family of its tenant.
     without_subject: Vec<&'a Revocation>,
     /// For each family that was created from an authorization code, the history of that code.
     codes: HashMap<&'a FamilyKey, &'a CodeHistory>,
 }
 
-/// One family with all operations and observations that concern it.
+/// One family, with all recorded calls that concern it and its final state on each node.
 struct FamilyTrace<'a> {
     key: &'a FamilyKey,
     creation: &'a Creation,
@@ -229,7 +231,8 @@ impl<'a> IndexedHistory<'a> {
 }
 
 impl FamilyTrace<'_> {
-    /// Returns the acknowledged revocations after the family's creation, which must be in effect.
+    /// Returns the revocations that must have ended this family: they were acknowledged, and their
+    /// position is after the family's creation.
     fn effective_revocations(&self) -> impl Iterator<Item = &Revocation> {
         let created = self.creation.position;
         self.revocations.iter().copied().filter(move |revocation| {

@@ -15,7 +15,8 @@ use jeton_client::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lifetime of the test's records. It is longer than the test, so that no record expires.
 const RECORD_LIFETIME: Duration = Duration::from_secs(3_600);
-/// The record kind of web sessions. With local checks, nodes read this kind from their own state.
+/// The record kind of web sessions. If local checks are enabled, each node answers reads of these
+/// records from its own state.
 const RECORD_KIND: &str = "web/session";
 /// The credentials that are checked for each login.
 const CREDENTIALS: [&str; 3] = ["access token", "session", "web session"];
@@ -93,8 +94,8 @@ impl CheckedLogin {
         let session = store.create_session(NewSession::new(name, name), CALL_TIMEOUT);
         try_join(session, store.put_record(record("code"), CALL_TIMEOUT)).await?;
 
-        // Redeem the code and spend the first token, so that presenting either of them again can
-        // revoke the family.
+        // Create the family from the authorization code, and rotate its first refresh token. The
+        // test can later revoke the family by presenting the code or the spent token again.
         let new_family = NewFamily::new(name, name).session(name).grace(Duration::ZERO);
         let code = Consumption::new("code", digest(name));
         let issued = store.create_family(new_family.code(code), CALL_TIMEOUT).await?;
@@ -158,9 +159,10 @@ impl CheckedLogin {
                 let present =
                     || store.rotate(&issued.token, RotateContext::new(name), CALL_TIMEOUT);
                 let mut reuse = present().await?;
-                // After all nodes restart, the cluster may use a clock that is behind. A request
-                // that waited through the outage then seems older than the rotation, and is treated
-                // as a replay. Retry until the cluster treats it as reuse.
+                // After all nodes restart, the cluster's clock may be behind. A request that waited
+                // through the outage then seems to have been sent before the token was spent, and
+                // is treated as a replay. Present the spent token again until the cluster treats it
+                // as reuse.
                 for _ in 0..CALL_TIMEOUT.as_secs() {
                     let Rotation::Replayed(_) = reuse else { break };
                     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -230,7 +232,8 @@ impl CheckedLogin {
             session.map(|read| read.value.dead.is_none()),
             record.map(|_| true),
         ];
-        // A refusal means that the credential is inactive. Any other error means no response.
+        // A refusal means that the credential is inactive, and becomes `Some(false)`. Any other
+        // error means that the node gave no decision, and becomes `None`.
         responses.map(|response| response.map_or_else(|error| error.refusal().map(|_| false), Some))
     }
 }

@@ -235,7 +235,8 @@ impl Cluster {
         let host = node_host(&self.spec, self.nodes.len());
         let data_dir = host.data_dir.unwrap_or_else(|| node_dir.join("data"));
 
-        // With relays, the relay owns the peer address, so the node listens on another port.
+        // If latency is simulated, a delaying proxy (the relay) listens at the node's peer address,
+        // so the node itself must listen on another port.
         let peer_listen_address = match self.relays {
             Some(_) => allocate_address(&self.spec, self.nodes.len())?,
             None => peer_address,
@@ -503,11 +504,13 @@ impl Cluster {
             match client.admin().add_member(&address, voter, JOIN_TIMEOUT).await {
                 Ok(id) => break id,
                 Err(error) if Instant::now() > deadline => return Err(error.into()),
-                // The new node may not listen yet, or the response was lost.
+                // Retry after a delay. The new node may not be listening yet, or the response to
+                // the join request may have been lost.
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
 
-            // If only the response was lost, the node already lists itself as a member.
+            // The join may have succeeded although its response was lost. In that case, the new
+            // node already lists itself as a member.
             self.connect(node).await;
             if let Ok(status) = self.status(node).await
                 && status.members.iter().any(|member| member.node_id == status.node_id)

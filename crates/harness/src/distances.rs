@@ -27,8 +27,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The longest round trip that can be simulated. It exceeds the 200 ms that `timing = "regions"`
-/// supports between voters, because a learner may be further away.
+/// The longest round-trip time that can be simulated. The setting `timing = "regions"` supports
+/// only 200 ms between voters, but a learner may be further away.
 const ROUND_TRIP_MAX_MS: u64 = 300;
 /// The size of a relay's read buffer.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -186,7 +186,8 @@ impl Relay {
             self.pids.lock().iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
         let find_source_node =
             move || pids.into_iter().position(|pid| has_connection(pid, ports) == Some(true));
-        // If no node owns the connection, it has already been closed.
+        // If no node process has this connection open, the source node has already closed it, so
+        // there is nothing to relay.
         let Some(source_node) = tokio::task::spawn_blocking(find_source_node).await? else {
             return Ok(());
         };
@@ -259,7 +260,8 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) ->
                 sleep_until(due).await;
             }
 
-            // Hold the chunk back while either end of the link is partitioned.
+            // Don't forward the bytes while the sending or receiving node is cut off by a simulated
+            // partition.
             let is_connected = |partitioned_node: &Option<usize>| {
                 partitioned_node.is_none_or(|node| !ends.contains(&node))
             };

@@ -13,9 +13,9 @@ const BLOCK_BYTES: u64 = 512;
 /// The resident set size (RSS) of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Memory {
-    /// Current value, in bytes.
+    /// The current resident set size of the process, in bytes.
     pub now_bytes: u64,
-    /// Highest value so far, in bytes.
+    /// The largest resident set size that the process has had, in bytes.
     pub peak_bytes: u64,
 }
 

@@ -100,12 +100,12 @@ pub enum ObservedRotation {
     Replayed(Successor),
     /// The presented token's successor has been rotated too, so the caller got no token.
     Superseded {
-        /// Generation of the newest token at that time.
+        /// The generation of the family's newest token at the time of the response.
         head: Generation,
     },
     /// The cluster treated the token as stolen.
     Reused {
-        /// Whether the cluster revoked the family as a result.
+        /// Whether the cluster revoked the family because of the reuse.
         revoked: bool,
     },
     /// The family was revoked.
@@ -138,7 +138,7 @@ pub struct Successor {
     pub generation: Generation,
     /// Digest of the token's secret. It distinguishes two successors of the same generation.
     pub digest: SecretDigest,
-    /// Position of the rotation that created it.
+    /// Position of the rotation that created this successor.
     pub position: Position,
 }
 
@@ -147,9 +147,9 @@ pub struct Successor {
 pub enum Target {
     /// One family, by its id.
     Family(FamilyKey),
-    /// One family, by one of its tokens.
+    /// One family, identified in the request by one of its tokens.
     Token(FamilyKey),
-    /// Everything that matches all given criteria.
+    /// All families that match every given criterion.
     Where {
         /// Only this tenant.
         tenant: TenantId,
@@ -172,8 +172,9 @@ impl Target {
         }
     }
 
-    /// Returns whether this target is a cutoff that revokes everything created earlier under
-    /// `roots` in `family_tenant`.
+    /// Returns whether revoking this target is a cutoff that matches the tenant `family_tenant` and
+    /// the subject, client and device in `roots`. Such a cutoff ends everything that was created
+    /// with those roots before the cutoff.
     pub fn covers_all_of(&self, family_tenant: &TenantId, roots: &Roots) -> bool {
         match self {
             Self::Family(_) | Self::Token(_) => false,
@@ -207,7 +208,7 @@ pub struct Revocation {
     pub acknowledged: Option<Position>,
 }
 
-/// Everything that callers saw of one family.
+/// The recorded creation and rotations of one family, with their responses.
 #[derive(Debug, Clone, Default)]
 pub struct FamilyHistory {
     /// The family's creation, or `None` if the cluster never acknowledged it.
@@ -216,7 +217,7 @@ pub struct FamilyHistory {
     pub rotations: Vec<Rotation>,
 }
 
-/// Everything that callers saw.
+/// All calls that the workload's callers made, with their times and responses.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     /// The history of each family.
@@ -244,8 +245,8 @@ pub enum ObservedFamily {
         head: Generation,
         /// Why the family is no longer active; `None` if it is active.
         dead: Option<EndReason>,
-        /// Whether the owner's newest token is valid on this node; `None` for inactive families,
-        /// where this was not checked.
+        /// Whether this node accepts the newest token that the legitimate client has received.
+        /// `None` for an inactive family, whose token is not checked.
         newest_valid: Option<bool>,
     },
 }
@@ -260,7 +261,7 @@ pub enum EndReason {
         /// Position of the revocation.
         position: Position,
     },
-    /// Any other reason, as text.
+    /// A reason other than revocation for which the family is inactive, as text.
     Other(String),
 }
 

@@ -44,8 +44,8 @@ pub trait Operation: Clone + fmt::Display + Serialize {
     /// result is empty if the recorded response is impossible in that state.
     fn apply(&self, object: &Self::Object) -> Vec<Self::Object>;
 
-    /// Returns this operation without its response, or `None` if it is read-only and its outcome
-    /// therefore doesn't matter.
+    /// Returns a copy of this operation whose outcome is unknown. Returns `None` for a read,
+    /// because a read without a response can't affect linearizability.
     fn without_response(&self) -> Option<Self>;
 }
 
@@ -194,11 +194,13 @@ fn is_linearizable<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
     let completed_count = calls.iter().filter(|call| call.returned.is_some()).count();
     let mut search = Search { calls, visited: HashSet::new() };
     let has_order = search.linearize(AppliedSet::default(), &O::Object::default(), completed_count);
-    // A failed search is conclusive only if it didn't stop at the limit of visited states.
+    // If the search gave up at `VISITED_STATES_MAX` without finding a valid order, such an order
+    // may still exist, so return `None`.
     (has_order || search.visited.len() < VISITED_STATES_MAX).then_some(has_order)
 }
 
-/// A bit set of the operations that have taken effect.
+/// A bit set of the operations that the linearizability search has already placed in its sequential
+/// order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct AppliedSet([u64; OPERATIONS_MAX / 64]);
 
@@ -231,7 +233,9 @@ impl<O: Operation> Search<'_, O> {
         let calls = self.calls;
         let pending_calls =
             || calls.iter().enumerate().filter(|(index, _)| !applied.contains(*index));
-        // A call can take effect next only if it was invoked before any pending call returned.
+        // A call can't be ordered before another call that had already returned when it started. So
+        // the next call must have started before the earliest response among the calls that are not
+        // yet ordered.
         let earliest_response =
             pending_calls().filter_map(|(_, call)| call.returned).min().unwrap_or(u64::MAX);
 

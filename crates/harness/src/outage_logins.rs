@@ -13,16 +13,16 @@ use tokio::time::sleep;
 
 /// Minimum time by which the outage exceeds the grace.
 const OUTAGE_MARGIN: Duration = Duration::from_secs(3);
-/// The number of legitimate apps whose response is lost, and also the number whose refresh is in
-/// flight during the outage.
+/// The size of each of the two groups of legitimate apps. One group loses the response to a refresh
+/// just before the outage. The other group has a refresh in flight during the outage.
 const APPS_PER_GROUP: usize = 6;
 /// Timeout for an app's refresh during the outage.
 const APP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for all other calls.
+/// Timeout for all calls except the refreshes that are sent during the outage.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENT: &str = "outage-app";
 
-/// The tokens that apps and thieves hold.
+/// The refresh tokens that legitimate apps and simulated thieves hold during a cluster outage.
 pub struct OutageLogins {
     tenant: Tenant,
     grace: Duration,
@@ -31,10 +31,11 @@ pub struct OutageLogins {
     /// Tokens of apps that refresh as the outage begins. The leader may commit these rotations
     /// after the outage.
     in_flight: Vec<RefreshToken>,
-    /// Spent tokens that must be refused despite the outage, each with the reason.
+    /// Spent tokens that the cluster must treat as stolen despite the outage. Each token comes with
+    /// a text that explains why, for error messages.
     stolen: [(RefreshToken, &'static str); 2],
-    /// A spent token that a thief presents long after the outage. The grace restarts when the
-    /// cluster recovers, and has expired again by then.
+    /// A spent token that a thief presents long after the outage. The token's grace restarts when
+    /// the cluster recovers, but has expired again by the time of the theft.
     stolen_late: RefreshToken,
 }
 
@@ -60,7 +61,8 @@ impl OutageLogins {
         Ok(Self { tenant, grace, response_lost, in_flight, stolen, stolen_late })
     }
 
-    /// Sends refreshes that must fail, and returns when the outage has lasted long enough.
+    /// Refreshes the `in_flight` tokens while the cluster has no majority, and checks that every
+    /// call fails. Returns once the outage has lasted for the grace plus `OUTAGE_MARGIN`.
     pub async fn refresh_during_outage(&self) -> Result<()> {
         let attempts = self
             .in_flight
@@ -71,8 +73,9 @@ impl OutageLogins {
         Ok(())
     }
 
-    /// Retries the `in_flight` refreshes while the cluster recovers, and then those whose response
-    /// was lost. Fails if a retry is refused, or a stolen token is accepted.
+    /// Refreshes the `in_flight` tokens again while the cluster recovers, and then the
+    /// `response_lost` tokens. Fails if one of these refreshes is refused, or a stolen token is
+    /// accepted.
     pub async fn retry(&mut self) -> Result<()> {
         let tenant = &self.tenant;
         for tokens in [&mut self.in_flight, &mut self.response_lost] {
@@ -86,14 +89,15 @@ impl OutageLogins {
         Ok(())
     }
 
-    /// Returns how long the cluster must be available after the outage until the grace of every
-    /// token spent before it has expired.
+    /// Returns the longest grace that a token spent before the outage can have left after the
+    /// outage. Only time in which the cluster is available counts towards that grace.
     pub fn max_grace(&self) -> Duration {
         self.grace * 2 + Duration::from_secs(1)
     }
 
-    /// Checks all logins, once the cluster has served for [`Self::max_grace`]. Returns how many
-    /// honest apps are still logged in.
+    /// Checks that a late theft is detected, and that every legitimate app can still refresh.
+    /// Returns the number of those apps. Call this after the cluster has been available for
+    /// [`Self::max_grace`].
     pub async fn check(&self) -> Result<usize> {
         ensure_theft_is_detected(&self.tenant, &self.stolen_late, "after two graces").await?;
         let app_tokens = self.in_flight.iter().chain(&self.response_lost);

@@ -29,8 +29,8 @@ use crate::linear::{Linearizability, Operation, Recording, check};
 
 /// The number of object kinds: family, lock, record, session, subject and watch.
 pub const OBJECT_KINDS: usize = 6;
-/// The object kind that selects sessions. Reads of sessions are not linearizable when local checks
-/// are enabled.
+/// The value of `kind` for which [`exercise_object`] tests a session. Session reads are not
+/// linearizable with local checks, where each node answers from its own state.
 pub const SESSION_KIND: usize = 3;
 /// Timeout for one call, long enough to span elections.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,12 +41,14 @@ const CALLS_PER_CALLER: usize = 12;
 /// A duration that is longer than the test, so that nothing expires while it runs.
 const LONG_LIFETIME: Duration = Duration::from_secs(3_600);
 
-/// The clients and pacing of a run.
+/// The settings of a workload on one object: the connections to the nodes, and the delay between
+/// calls.
 #[derive(Clone, Copy)]
 pub struct Setup<'w> {
     /// One handle to the tenant per node.
     pub tenants: &'w [Tenant],
-    /// Maximum delay between a caller's calls. Delays make a run span more faults.
+    /// The maximum delay between two calls of one caller. Longer delays stretch the workload, so
+    /// that it overlaps more injected faults.
     pub max_delay: Duration,
 }
 
@@ -112,8 +114,8 @@ impl<'p, O: Operation> Caller<'p, O> {
             Ok(response) => Ok(response),
             Err(Error::Refused(refusal)) => Err(refusal),
             Err(error) => {
-                // A failed call with a known outcome had no effect, so it is left out of the
-                // history.
+                // Record the failed call only if it may have taken effect. A call that certainly
+                // had no effect is left out of the history.
                 if error.outcome_unknown() {
                     recording.record_unknown(self.number, invoked, request);
                 }
@@ -267,7 +269,7 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
             return caller.call(&Lock::Look { held: None }, read, to_operation).await;
         }
 
-        // Otherwise acquire the lock under a unique holder name, hold it briefly, and release it.
+        // Acquire the lock under a unique holder name, hold the lock briefly, and release it.
         let holder = next_holder.fetch_add(1, Ordering::Relaxed);
         let new_lease = NewLease::new(name.as_str())
             .holder(holder.to_string().as_str())
@@ -289,7 +291,8 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
             }
             Err(_) => {
                 // The cluster may have granted the lock although the call failed. The lock is then
-                // released at an unknown time, so record both operations with unknown outcomes.
+                // released at an unknown time. So record an `Acquire` and a `Release`, both with
+                // unknown outcomes.
                 recording.record_unknown(
                     caller.number,
                     invoked,
@@ -421,8 +424,9 @@ async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
                 let new = NewSession::new(name.as_str(), "alice");
                 let to_operation =
                     |creation: Result<jeton_client::SessionMade, Refusal>| match creation {
-                        // `Revoked` also means that this call created the session: another caller
-                        // ended the session between the first attempt and a retry.
+                        // A `Revoked` refusal counts as a successful creation: the call's first
+                        // attempt created the session, and another caller ended the session before
+                        // the retry.
                         Ok(_) | Err(Refusal::Revoked(_)) => {
                             Some(Session::Create { made: Some(true) })
                         }
@@ -485,7 +489,8 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
                 let to_operation = |issued: Result<jeton_client::Issued, Refusal>| {
                     match issued {
                         Ok(issued) => created_logins.lock().push((login, issued.family)),
-                        // The first attempt created the family, and a logout revoked it before the
+                        // A `Revoked` refusal counts as a successful login: the call's first
+                        // attempt created the family, and a logout revoked the family before the
                         // retry.
                         Err(Refusal::Revoked(_)) => {}
                         Err(_) => return None,
@@ -542,8 +547,8 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
                     let Change::Cutoff { subject: Some(subject), .. } = change else { return None };
                     subject.as_str().strip_prefix(&prefix)?.parse::<u32>().ok()
                 }),
-                // The watcher is up to date as of a time after the last revocation, so it must have
-                // received all of them.
+                // This notice confirms that the watcher was up to date after the last revocation
+                // call had finished. The watcher must therefore have received every revocation.
                 Notice::Fresh { sent, .. }
                     if finished_at.lock().is_some_and(|finished_at| finished_at < sent) =>
                 {
@@ -572,7 +577,8 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
             let tenant = &tenants[(caller + nth) % tenants.len()];
             let invoked = recording.invoke();
             let cut = Cut::of_subject(format!("{prefix}{subject}").as_str());
-            // The offset distinguishes the revokers from the watchers in the history.
+            // Number the revoking callers from 10, so that their numbers in the history differ from
+            // those of the watchers.
             let caller = caller + 10;
             let request = Watch::Revoke { subject };
 

@@ -46,9 +46,10 @@ pub struct Process {
     /// Keeps the child's standard input open. It is stored separately, because `Child::wait` would
     /// close it.
     _stdin: Option<ChildStdin>,
-    /// The CPU time of the runs that have exited, each read just before its exit.
+    /// The total CPU time of the earlier child processes that have exited. Each child's CPU time is
+    /// read just before it exits.
     earlier_cpu_time: Duration,
-    /// The process id of the latest run.
+    /// The id of the most recently started child process. It changes with each restart.
     latest_pid: Arc<AtomicU32>,
 }
 
@@ -123,7 +124,8 @@ impl Process {
         self.child.as_ref().and_then(Child::id)
     }
 
-    /// Returns a shared process id that is updated on every restart.
+    /// Returns a shared handle to the child's process id. Each restart stores the new id in that
+    /// handle.
     pub(crate) fn latest_pid(&self) -> Arc<AtomicU32> {
         Arc::clone(&self.latest_pid)
     }
@@ -224,7 +226,8 @@ impl Process {
         Ok(status)
     }
 
-    /// User and system CPU time of all runs so far.
+    /// Returns the user and system CPU time of the process, including the time used before
+    /// restarts.
     pub fn cpu_time(&self) -> Duration {
         let current_run = self.pid().and_then(|pid| read_cpu_time(pid).ok()).unwrap_or_default();
         self.earlier_cpu_time + current_run
@@ -343,7 +346,7 @@ mod tests {
             start_script(dir.path(), "trap '' TERM; echo up; while :; do :; done").await;
         let pid = process.pid().unwrap();
 
-        // Start to stop the process, and cancel the stop by dropping its future.
+        // Poll `stop` once so that it sends SIGTERM, and then cancel it by dropping its future.
         {
             let stopped = std::pin::pin!(process.stop(Duration::from_secs(600)));
             assert!(futures::poll!(stopped).is_pending(), "the process ignores SIGTERM");

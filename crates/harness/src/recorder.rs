@@ -26,7 +26,7 @@ struct Shared {
     gap: Mutex<WriteGap>,
 }
 
-/// Measures the longest period in which no write succeeded.
+/// Measures the longest period in which no write of the workload succeeded.
 #[derive(Debug, Default)]
 struct WriteGap {
     /// The time of the last successful write, or the start of the measurement if that is later.
@@ -58,17 +58,21 @@ pub struct Totals {
     pub codes: u64,
     /// Granted locks.
     pub grants: u64,
-    /// Guarded writes that were refused because their fence was no longer valid.
+    /// The number of writes to lock-protected records that were refused because their fence was
+    /// outdated.
     pub stale_refused: u64,
-    /// Revocations after which a local view denied access.
+    /// The number of revocations after which a resource server's view denied access to the revoked
+    /// user.
     pub denied: u64,
-    /// Longest time between a revocation's acknowledgement and the denial by a local view.
+    /// The longest time from the acknowledgement of a revocation until a resource server's view
+    /// denied access to the revoked user.
     pub slowest_denial: Duration,
 }
 
 impl Totals {
-    /// Returns whether every kind of event that a drill checks has occurred at least once. Node
-    /// kills are not considered.
+    /// Returns whether the workload has produced each kind of event under test at least once, such
+    /// as a rotation, a replay and a reuse. The result doesn't depend on whether any node was
+    /// killed.
     #[must_use]
     pub fn covers_all_events(&self) -> bool {
         let Self {

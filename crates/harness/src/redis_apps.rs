@@ -79,7 +79,8 @@ pub async fn run(
         maybe_consumed_codes.extend(result.maybe_consumed_codes);
     }
 
-    // The counter must include all acknowledged increments, and may include unknown ones.
+    // The counter must include every acknowledged increment. It may also include increments whose
+    // outcome is unknown.
     let hits = reader.read(&shared.counter_key()).await?;
     let hits: i64 = hits.and_then(|hits| hits.parse().ok()).unwrap_or_default();
     ensure!(
@@ -159,7 +160,8 @@ impl<'s> App<'s> {
                 Some(_) => sleep(Duration::from_millis(5)).await,
                 None => may_hold_lock = true,
             }
-            // An attempt whose outcome was unknown may have succeeded.
+            // An earlier attempt to take the lock may have succeeded without a reply. Read the
+            // lock's key to find out whether this app holds the lock.
             if may_hold_lock && self.redis.read(&name).await?.as_deref() == Some(token) {
                 break;
             }

@@ -53,8 +53,8 @@ pub(crate) struct RedisCaller<'c> {
     nodes: &'c [String],
     tenant: &'c str,
     journal: &'c Journal,
-    /// Increases with each connection attempt. Modulo the number of nodes, it selects the next
-    /// node.
+    /// A counter that increases with each connection attempt. The counter modulo the number of
+    /// nodes is the index of the next node to try.
     connect_attempts: usize,
     connection: Option<RedisConnection>,
 }

@@ -90,7 +90,8 @@ fn remove_abandoned(parent: &Path) {
             continue;
         }
 
-        // An owner file with content marks a directory that must be kept.
+        // The directory is abandoned if its `owner` file is unlocked and empty. A non-empty `owner`
+        // file means that the directory was kept on purpose.
         let is_abandoned =
             owner.try_lock().is_ok() && owner.metadata().is_ok_and(|metadata| metadata.len() == 0);
         if is_abandoned && kill_nodes(&dir) {

@@ -103,8 +103,9 @@ async fn query_family(
     Ok(ObservedFamily::Present { head, dead, newest_valid })
 }
 
-/// Polls the nodes' state digests until all have reported one at the same position beyond `after`.
-/// A timeout is not an error here, because the history checker reports a missing common position.
+/// Polls the nodes until all have reported a state digest for one common position that is later
+/// than `after`. Also returns `Ok` after a timeout, because the history checker reports the lack of
+/// a common position.
 async fn wait_for_digests(
     cluster: &Cluster,
     nodes: &mut [NodeView],

@@ -65,7 +65,8 @@ impl WebApp<'_> {
         let user = format!("visitor-{run_id}");
         let journal = Journal::default();
 
-        // Both users get the same kinds of logins. The neighbour's logins must all stay active.
+        // A second user, `neighbour`, gets the same kinds of logins as `user`. The neighbour is
+        // never logged out, so all of the neighbour's logins must stay active.
         let neighbour = format!("{user}-neighbour");
         let mut kinds = vec![LoginKind::WebSession, LoginKind::WebSession, LoginKind::Family];
         kinds.extend(self.redis_nodes.map(|_| LoginKind::RedisSession));
@@ -76,7 +77,8 @@ impl WebApp<'_> {
         });
         let mut logins = try_join_all(logins).await?;
 
-        // Log out after a random delay, concurrently with the requests.
+        // Log the user out after a random delay, while the simulated web requests are using the
+        // logins.
         let first_session = logins[0].history.name.clone();
         let (logout_done_tx, logout_done) = watch::channel(false);
         let logout = async {
@@ -94,8 +96,8 @@ impl WebApp<'_> {
         let mut calls = 1;
         let mut violations = Vec::new();
         for Login { user: owner, mut history, .. } in logins {
-            // A plain logout ends only the first session. The other endings cover all of the user's
-            // logins.
+            // `Ending::Logout` ends only the user's first web session. A revocation or an erasure
+            // ends all of the user's logins.
             let is_ended =
                 owner == user && (ending != Ending::Logout || history.name == first_session);
             history.ended = is_ended.then_some((ending, call));
@@ -187,7 +189,8 @@ impl<'a> Login<'a> {
                 login.family =
                     tenant.create_family(NewFamily::new(user, "web"), CALL_TIMEOUT).await?.family;
             }
-            // An attempt with an unknown outcome could still arrive, so retry under a new key.
+            // A `SET` with an unknown outcome could still take effect later, so each retry uses a
+            // new Redis key name.
             LoginKind::RedisSession => {
                 while login.save_redis_session().await? == ObservedLogin::Unknown {
                     login.history.name.push('+');
@@ -207,7 +210,8 @@ impl<'a> Login<'a> {
             }
 
             sleep(Duration::from_millis(self.rng.random_range(0..WORK_MS_MAX))).await;
-            // Delay the save until after the logout, which the save must not undo.
+            // The last request, and half of the other requests, save the session only after the
+            // logout has finished. Such a save must not restore an ended login.
             if request == REQUESTS_PER_LOGIN || self.rng.random_bool(0.5) {
                 logout_done.wait_for(|is_over| *is_over).await?;
             }

@@ -1,12 +1,15 @@
-//! Checks in every story that `invalidation_position` reports each command that revokes something.
+//! Checks, for all test scripts, that `invalidation_position` recognizes each command that revokes
+//! something. Nodes use that function to decide which replies must wait until all nodes have seen
+//! the revocation.
 
 use jeton_core::command::Command;
 use jeton_core::local_checks::{LocalCheckSetting, invalidation_position};
 use jeton_core::reply::{Done, Event, EventKind, Reply};
 use jeton_core::{codec, inspect};
 
-/// Asserts that the reply to a revoking command would be delayed until all nodes have applied it,
-/// as local checks require.
+/// Asserts that the reply to a revoking command would be delayed until all nodes have applied the
+/// command. The delay is required with local checks, where each node validates tokens from its own
+/// state.
 ///
 /// Returns the transcript line `waits for all nodes` if local checks are on and the reply is
 /// delayed, and otherwise an empty string.
@@ -28,9 +31,10 @@ pub fn check_reply_waits(
     let has_revocation_event =
         events.iter().any(|event| event.position == reply.position && is_revocation(&event.kind));
 
-    // Two commands need not wait. A sweep only emits events for a revocation that is already in
-    // force. A login that reports no eviction has revoked only families that had expired, and their
-    // tokens are not checked locally.
+    // Two commands emit revocation events, but their replies need not wait for all nodes. A sweep
+    // only reports a revocation that is already in force. A family creation that reports no
+    // eviction has revoked only expired families, whose tokens no node validates from its own state
+    // alone.
     let is_exempt = command.operation.name().starts_with("sweep")
         || matches!(&reply.outcome, Ok(Done::FamilyCreated(created)) if created.evicted.is_empty());
     assert!(

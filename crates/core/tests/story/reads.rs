@@ -1,4 +1,4 @@
-//! Story commands that need no log entry.
+//! The commands of test scripts that only read the state, and so need no log entry.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -186,7 +186,8 @@ impl<S: Store> Story<S> {
             let slice = read::families(store, self.now, tenant, &query, after, rows_max)
                 .map_err(unwrap_refusal);
             self.coverage.record_read("ListFamilies", "FamilySlice", &slice);
-            // Counting families uses the same scan as listing them.
+            // `CountFamilies` uses the same scan as `ListFamilies`, so this read counts as test
+            // coverage for both operations.
             self.coverage.record_read("CountFamilies", "Count", &slice);
 
             let slice = match slice {
@@ -214,8 +215,9 @@ impl<S: Store> Story<S> {
     fn write_row_counts(&self, out: &mut String) {
         let mut counts = BTreeMap::new();
         for (key, _) in self.store.rows() {
-            // A key's first byte is its row kind. In the family index (0x44), a subtype byte
-            // follows the tenant's name, and the subtypes from 0x10 on are rosters.
+            // The first byte of a row's key is the row kind. In the family index (0x44), a subtype
+            // byte follows the tenant's name. Subtypes from 0x10 on are rosters, which list the
+            // families that count towards a cap. Count the rosters separately.
             let subtype = if key[0] == 0x44 { key[3 + usize::from(key[2])] } else { 0 };
             *counts.entry((key[0], subtype >= 0x10)).or_insert(0) += 1;
         }

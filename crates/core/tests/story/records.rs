@@ -197,7 +197,8 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
     })
 }
 
-/// The state of a paged listing: kind, index key, page size and cursor.
+/// The state of a paginated listing of records: the record kind, the index key to search for, the
+/// page size and the cursor.
 pub type Listing = (RecordKind, KeyDigest, u32, Option<KeyDigest>);
 
 impl<S: Store> Story<S> {

@@ -54,7 +54,8 @@ impl<S: Store> Story<S> {
         let options = StoryCommand::new(&format!("redis {}", options.join(" ")));
         let db = options.number("db").unwrap_or_default() as u8;
 
-        // These three options stand alone, without a Redis command.
+        // Handle the options `watch`, `subscribe` and `scan`, which occur on a line without a Redis
+        // command.
         if let Some(name) = options.get("watch") {
             let found =
                 redis::find(&self.store, self.now, &self.tenant, db, name.as_bytes()).unwrap();

@@ -44,7 +44,7 @@ fn except(words: &StoryCommand) -> Except {
     }
 }
 
-/// Parses `cut`, which revokes all logins that match its criteria.
+/// Parses the script command `cut`, which revokes all logins that match the given criteria.
 pub fn parse_operation(words: &StoryCommand) -> Operation {
     let reason = words.get("reason").map(Arc::from);
     let matching = criteria(words);
@@ -53,7 +53,8 @@ pub fn parse_operation(words: &StoryCommand) -> Operation {
     Operation::RevokeWhere(Box::new(RevokeWhere { matching, except, reason, all_users }))
 }
 
-/// Parses `mark`, which runs one step of a revocation's sweep.
+/// Parses the script command `mark`, which runs one step of the sweep that marks a predicate's
+/// matches as revoked.
 pub fn parse_sweep_step(tenant: &TenantId, words: &StoryCommand) -> Operation {
     Operation::SweepRevocation(SweepRevocation {
         tenant: tenant.clone(),

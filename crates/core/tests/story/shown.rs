@@ -13,12 +13,15 @@ use jeton_core::command::{Command, Operation};
 use jeton_core::ids::Position;
 use jeton_core::reply::*;
 
-/// The pairs of operation and reply that occurred in a story.
+/// Records which operations a test script has run, and which kinds of reply each operation has
+/// returned.
 #[derive(Default)]
 pub struct ReplyCoverage {
-    /// Every distinct pair of operation name and reply label.
+    /// Every distinct pair of an operation's name and the label of a reply that it returned, such
+    /// as `FamilyCreated`.
     pub all: BTreeSet<(String, String)>,
-    /// The pairs since the last `Story::take_replies`, in order.
+    /// The operation name and reply label of each reply since the last call of
+    /// `Story::take_replies`, oldest first.
     pub replies: Vec<(String, String)>,
 }
 
@@ -56,7 +59,8 @@ impl ReplyCoverage {
     /// Records the reply to a command. `entry` is the first position of the command's log entry.
     pub fn reply(&mut self, command: &Command, entry: Position, reply: &Reply) {
         let operation = match &command.operation {
-            // The API has separate calls for removals.
+            // The state machine removes an item by setting it to `None`, but the API has separate
+            // `Remove…` calls. Record such commands under their API names.
             Operation::SetIdentity(set) if set.identity.is_none() => "RemoveIdentity".to_owned(),
             Operation::SetOauthClient(set) if set.client.is_none() => {
                 "RemoveOauthClient".to_owned()
@@ -65,12 +69,13 @@ impl ReplyCoverage {
             Operation::SetStream(set) if set.stream.is_none() => "RemoveStream".to_owned(),
             // One API call maps to both `RevokeGrant` and `RevokeWhere`.
             Operation::RevokeGrant(_) => "RevokeWhere".to_owned(),
-            // All other operations have the name of their variant.
+            // For all other operations, the API name equals the name of the `Operation` variant.
             operation => variant_name(operation).to_owned(),
         };
 
-        // A reply with a position before this entry comes from the reply cache. Rotations are
-        // excluded, because their retries are served from the family's row with separate variants.
+        // A reply whose position is before this log entry is the cached reply to a retry, which
+        // gets the label `again`. `Rotate` is excluded: its retries are answered from the family's
+        // row, and have their own reply variants.
         if reply.position < entry && operation != "Rotate" {
             self.insert(&operation, "again".to_owned());
         }

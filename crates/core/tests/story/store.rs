@@ -1,5 +1,5 @@
-//! The storage behind a story. This crate uses memory, and the storage crate runs the same stories
-//! on disk.
+//! The storage that stories (test scripts) run against. This crate's tests use in-memory tables,
+//! and the storage crate runs the same stories on disk.
 
 use bytes::Bytes;
 use jeton_core::command::Entry;
@@ -17,12 +17,13 @@ pub trait Store: ReadTables {
     /// Applies the next entry and stores its changes.
     fn apply<R: Replies>(&mut self, index: LogIndex, entry: &Entry, replies: &mut R);
 
-    /// Runs after each command of a story, so that a store can discard its volatile state.
+    /// Runs after each command of a test script. A store on disk can use this hook to discard its
+    /// in-memory state, as a restart would.
     fn after_command(&mut self) {}
 
     /// Returns all rows in ascending key order.
     fn rows(&self) -> Vec<(Bytes, Bytes)> {
-        // The upper bound sorts after every key.
+        // Scan the whole key range: 600 bytes of 0xff sort after the key of every row.
         self.scan(b"", &[0xff; 600], usize::MAX).unwrap()
     }
 }

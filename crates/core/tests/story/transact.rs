@@ -111,7 +111,8 @@ pub fn write_result(out: &mut String, transacted: &Transacted) -> std::fmt::Resu
         Some(index) => write!(out, "OTHERWISE, comparison {index} did not hold")?,
     }
 
-    // Collect the replies of the operations, to indent them below the first line.
+    // Buffer the replies of the transaction's operations, so that they can be indented below the
+    // transaction's own output line.
     let mut part_output = String::new();
     match &transacted.ran {
         TransactionRun::Through(replies) => {

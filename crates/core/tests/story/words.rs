@@ -32,7 +32,8 @@ impl StoryCommand {
         Self { verb, noun, options, parts: parts.map(Self::new).collect() }
     }
 
-    /// Returns the subcommands, each of which follows a ` & `.
+    /// Returns the subcommands of this script command, such as the operations of a transaction. In
+    /// the script, ` & ` precedes each subcommand.
     pub fn parts(&self) -> &[Self] {
         &self.parts
     }
@@ -121,7 +122,8 @@ pub fn parse_duration(text: &str) -> DurationMs {
     DurationMs(digits.parse::<u64>().expect("a number") * ms)
 }
 
-/// Parses the optional `grace=30s` and `until=used`.
+/// Parses a script command's options for the grace, such as `grace=30s` and `until=used`. Both are
+/// optional.
 pub fn grace(words: &StoryCommand) -> Option<Grace> {
     Grace::from_fields(words.get("grace").map(parse_duration), words.get("until").is_some())
 }
@@ -225,7 +227,8 @@ fn done(out: &mut String, done: &Done) {
     .unwrap();
 }
 
-/// Returns a suffix for a retry that came from a different origin than the first request.
+/// Returns `, elsewhere` if a refresh came from a different device or IP address than the family
+/// has stored, and otherwise an empty string.
 fn origin_suffix(origin_match: OriginMatch) -> &'static str {
     if origin_match.is_mismatch() { ", elsewhere" } else { "" }
 }

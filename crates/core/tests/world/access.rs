@@ -1,4 +1,4 @@
-//! Access token checks and status lists in the model.
+//! The part of the test model that checks access tokens and status lists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,13 +37,15 @@ impl World {
         results.unwrap()[0]
     }
 
-    /// Checks all access tokens, both with and without their family claim.
+    /// Runs `CheckAccess` on each family's newest access token, with and without the claim that
+    /// names the family, and on tokens that are identified by `jti`. Returns the results.
     pub fn check_all_access_tokens(&self) -> Vec<Access> {
         let claims = self.families.iter().flat_map(|((tenant, family), model)| {
             [(*tenant, model.claims(Some(*family))), (*tenant, model.claims(None))]
         });
 
-        // Also check each combination of tenant, client and `jti` that a step can revoke.
+        // Random steps also revoke single access tokens by `jti`. Check all eight combinations of
+        // the two tenants, two clients and two `jti` values that they use.
         let jti_claims = (0..8).map(|bits| {
             let jti = Some(Jti::new(&name_from_bit("jti", bits, 1)).unwrap());
             let client = Some(ClientId::new(&name_from_bit("client", bits, 0)).unwrap());
@@ -58,13 +60,15 @@ impl World {
 /// assigns indices sequentially, as older releases do, and list 1 shuffles them.
 pub struct StatusListChecker {
     lists: [[StatusList; 2]; 2],
-    /// For each family, the position at which its last tracked token was issued. If the model has a
-    /// different position, the family needs new tracked tokens.
+    /// For each family, the issue position of its latest access token in the status lists. If the
+    /// model has a different issue position, the family has issued tokens that must still be added
+    /// to the lists.
     tracked_positions: BTreeMap<(u8, FamilyId), Position>,
 }
 
 impl StatusListChecker {
-    /// Configures an issuer for both tenants and creates their empty lists.
+    /// Configures an issuer for each of the two test tenants, and creates empty status lists for
+    /// them.
     pub fn new(world: &mut World) -> Self {
         world.maintain(Operation::RaiseLevel(Level::OF_KEYS));
         for tenant in 0..2 {
@@ -120,7 +124,8 @@ impl StatusListChecker {
 
             let allocation = tracked::load_slots(&world.tables, &id).unwrap();
 
-            // Read the tokens of both lists, which have 2^20 slots each.
+            // Read all access tokens in the tenant's two status lists. Each list has room for 2^20
+            // tokens.
             let tokens = tracked::page(&world.tables, &id, 0..2 << 20, 2 << 20).unwrap();
             for (slot, token) in tokens {
                 let (list, index) = allocation.index(slot);

@@ -15,8 +15,8 @@ impl World {
         let key = (step.tenant, self.family_id(step));
         let position = self.machine.meta().position;
 
-        // A reply with an earlier position comes from the cache, so the model already has its
-        // effect.
+        // Only a reply at the current position describes a new write. A reply at an earlier
+        // position is the cached reply to a retry, whose effect is already in the model.
         match (&command.operation, &reply.outcome) {
             (Operation::CreateFamily(operation), Ok(_)) if reply.position == position => {
                 let session_origin = self.session_origin(step.tenant, operation.session.as_ref());
@@ -104,7 +104,8 @@ impl World {
             if family.0 == step.tenant {
                 let access = self.access(step.tenant, model.claims(Some(family.1)));
                 let family_view = read::family(&self.tables, self.now, &tenant, family.1);
-                // An expiry, which has position 0, doesn't invalidate the family's access tokens.
+                // A revocation with position 0 stands for the expiry of the family. Unlike an
+                // explicit revocation, an expiry leaves the family's access tokens valid.
                 let is_explicit_revocation = |by: &RevokedBy| by.position != Position(0);
                 let is_revoked_or_suspended = matches!(family_view.map(|view| view.dead),
                     Ok(Some(Refusal::Revoked(by) | Refusal::Suspended(by)))

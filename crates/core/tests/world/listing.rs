@@ -7,7 +7,8 @@ use jeton_core::reply::*;
 
 use super::{Step, World, name_from_bit, tenant_id};
 
-/// For some steps, returns a cap of one family per subject, or per subject and client.
+/// Derives the cap for a new family from the step's random bits. The result is either no cap, one
+/// family per subject, or one family per pair of subject and client.
 pub(super) fn cap(step: &Step) -> Option<FamilyCap> {
     let scope = if step.selector & 1 == 0 { CapScope::Subject } else { CapScope::SubjectClient };
     let policy = if step.selector & 2 == 0 { CapPolicy::EvictOldest } else { CapPolicy::Deny };

@@ -21,9 +21,10 @@ type LockKey = (TenantId, LockName);
 /// The state of a lock, derived only from replies and notices.
 #[derive(Default)]
 struct ModelLock {
-    /// The fence of the newest grant.
+    /// The fence that the lock's most recent holder received.
     last_fence: Fence,
-    /// The current lease with its expiry and TTL, unless it was reported as ended.
+    /// The lock's current lease, with its expiry time and TTL. `None` if the lock was never
+    /// acquired, or the state machine has reported the end of the lease.
     lease: Option<(LeaseName, LeaseMs, DurationMs)>,
     /// The deadline of each waiter, by queue position.
     waiting: BTreeMap<Position, LeaseMs>,
@@ -76,8 +77,8 @@ impl LockModel {
         let is_new = reply.position == meta.position;
         let tenant = command.tenant.clone();
 
-        // Process the reply first. It may end a lease that the notices then pass to the next
-        // holder.
+        // Process the command's reply before the lease notices. The reply may end a lease, and a
+        // notice from the same log entry may then give the lock to the next waiter.
         match (&command.operation, &reply.outcome) {
             (Operation::Renew(operation), Ok(Done::Renewed { lost })) => {
                 for (index, lease) in (0..).zip(&operation.leases) {
@@ -102,15 +103,17 @@ impl LockModel {
                 if let Some(model) =
                     self.locks.get_mut(&(tenant.clone().unwrap(), operation.lock.clone()))
                 {
-                    // If the withdrawal caused notices, the request may have held the lease, so
-                    // treat the lease as ended.
+                    // The withdrawn `Acquire` request may already have obtained the lock. If the
+                    // withdrawal emitted any lease notices, assume that it has ended the current
+                    // lease.
                     model.lease = model.lease.take().filter(|_| output.1.is_empty());
                 }
             }
             _ => {}
         }
 
-        // Each `Settled` notice removes a waiter from the queue, with a grant or a refusal.
+        // A `Settled` notice means that a waiter has left the lock's queue: the waiter either got
+        // the lock or was refused.
         for notice in output.1 {
             if let LeaseNotice::Settled { place, reply } = notice {
                 let (lock_key, holder) = self.waiters.remove(place).expect("unknown waiter");
@@ -127,8 +130,9 @@ impl LockModel {
         if let (Operation::Acquire(operation), true) = (&command.operation, is_new) {
             let lock_key = (tenant.unwrap(), operation.lock.clone());
             match &reply.outcome {
-                // Skip a grant that the model already has. That happens if a waiter's retry is in
-                // the entry that grants the lock, so that a notice has reported the grant.
+                // Record the new lease, unless the model already has it. That happens if a waiter
+                // retries its request in the same log entry that gives it the lock, because a lease
+                // notice has then reported the lease first.
                 Ok(Done::Granted(granted))
                     if self
                         .locks
@@ -165,7 +169,8 @@ impl World {
         let model = self.locks.locks.get(&(tenant, lock.clone()));
         let held = model.and_then(|model| model.lease.as_ref()).map(|(lease, ..)| lease.clone());
 
-        // Usually present the current lease, and otherwise one with an invalid fence.
+        // Choose the lease that the operation refers to: usually the lock's current lease, and
+        // otherwise a made-up lease with an invalid fence.
         let lease = match held {
             Some(held) if step.name_bits & 2 == 0 => held,
             _ => LeaseName { lock: lock.clone(), holder: holder.clone(), fence: Fence(9) },

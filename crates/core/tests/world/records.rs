@@ -16,9 +16,10 @@ use proptest::prelude::*;
 use super::{Action, Step, World, name_from_bit, tenant_id, unwrap_refusal};
 
 const KEY_COUNT: u8 = 3;
-/// The number in `Action::Record` for consuming a record. Lower numbers select rarer operations.
+/// `Action::Record(CONSUME)` consumes a record. Lower values select record operations that the
+/// tests run less often.
 const CONSUME: u8 = 6;
-/// The number in `Action::Record` for storing a record.
+/// `Action::Record(PUT)` stores a record.
 pub(super) const PUT: u8 = 7;
 
 /// The state of a record, derived only from replies.
@@ -41,8 +42,9 @@ pub(super) fn record_action() -> impl Strategy<Value = Action> {
     prop_oneof![4 => Just(PUT), 3 => Just(CONSUME), 6 => 0..CONSUME].prop_map(Action::Record)
 }
 
-/// Returns whether a retry may change the state. A retried lookup runs again, and if it now finds
-/// nothing, it increments the count of failed attempts.
+/// Returns whether retrying this record operation may change the state. That is true only for a
+/// lookup: its retry is executed again, and counts as a failed attempt if the record is now
+/// missing.
 pub(super) fn retry_may_write(operation: &Operation) -> bool {
     matches!(operation, Operation::LookUpRecord(_))
 }
@@ -170,7 +172,8 @@ impl World {
                 assert_eq!(is_first_use, is_new, "only a retry may return a consumed value again");
             }
             (Operation::SeenOnce(operation), Ok(Done::Fresh)) if is_new => {
-                // Mix in the digit of `kind0` or `kind1`, because each kind has its own proofs.
+                // One-time proofs of different record kinds are independent. So include the kind in
+                // the model's lookup key, as the last character of `kind0` or `kind1`.
                 let mut proof_key = operation.key;
                 proof_key.0[0] = operation.kind.as_str().as_bytes()[4];
                 let previous_expiry =

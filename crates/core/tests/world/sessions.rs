@@ -25,7 +25,8 @@ pub struct SessionModel {
     suspended: BTreeSet<(u8, String)>,
 }
 
-/// Returns the id of the step's session. Each subject has two sessions.
+/// Returns the id of the session that a random step acts on. The test uses two sessions per
+/// subject.
 pub fn session_id(step: &Step) -> SessionId {
     SessionId::new(&format!("s{}-{}", (step.name_bits >> 1) % 2, step.family)).unwrap()
 }
@@ -127,7 +128,8 @@ impl World {
             (Operation::Resume(operation), Ok(_)) if is_new => {
                 self.sessions.suspended.remove(&(tenant, suspension_key(&operation.what)));
             }
-            // A recreated family doesn't inherit the suspension of the removed one.
+            // A new family may reuse the id of a removed family. The new family is not suspended,
+            // even if the removed family was.
             (Operation::CreateFamily(operation), Ok(_)) if is_new => {
                 let target = Suspendable::Family(operation.family);
                 self.sessions.suspended.remove(&(tenant, suspension_key(&target)));
@@ -190,8 +192,9 @@ impl World {
         roots.any(|target| self.sessions.suspended.contains(&(tenant, suspension_key(&target))))
     }
 
-    /// Returns the position at which the session began, and asserts that it is not revoked. A
-    /// family that is bound to the session counts as having begun no later than that.
+    /// Returns the session's origin, which is the position at which it began, and asserts that the
+    /// session is not revoked. The origin of a family that is bound to the session is at most this
+    /// position.
     pub(super) fn session_origin(
         &self,
         tenant: u8,
@@ -229,7 +232,8 @@ impl World {
         }
     }
 
-    /// Revokes the matching sessions that began before `position`, and their families.
+    /// Marks as revoked, in the model, each session that satisfies `is_match` and began before
+    /// `position`. Also marks the families that are bound to those sessions.
     fn revoke_sessions(
         &mut self,
         tenant_number: u8,
@@ -256,7 +260,8 @@ impl World {
         criteria: &Criteria,
         position: Position,
     ) {
-        // The model applies a cutoff that names a client or a session only to families.
+        // In the model, a cutoff whose criteria include a client or a session revokes only
+        // families, so no session changes.
         if criteria.client.is_some() || criteria.session.is_some() {
             return;
         }

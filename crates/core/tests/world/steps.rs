@@ -16,14 +16,16 @@ pub struct Step {
     pub family: u8,
     /// Bits that select the subject, client, device, binding and address.
     pub name_bits: u8,
-    /// Selects the token to present: 0 is the newest, 1 its predecessor, and so on, followed by one
-    /// that was never issued. Actions without a token use the bits to vary their options.
+    /// Selects the token to present: 0 is the newest token, 1 its predecessor, and so on. The value
+    /// after that of the oldest token selects a token that was never issued. Actions that present
+    /// no token use the bits of this field to choose their options.
     pub selector: u8,
     /// The delay before the step, in ms.
     pub delay_ms: u64,
     /// The request's age on arrival, in ms.
     pub age: u64,
-    /// One of a few shared request ids, or `None` for a unique id.
+    /// Selects one of a few request ids that several steps share, to test the reuse of ids. With
+    /// `None`, the step gets a unique request id.
     pub shared_request_id: Option<u8>,
     /// If set, the command is retried after this many ms.
     pub retry_after_ms: Option<u64>,
@@ -132,7 +134,7 @@ pub fn steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     steps_with_actions(action(), max)
 }
 
-/// Generates steps on locks, mixed with steps on sessions.
+/// Generates random sequences of lock operations, mixed with session operations.
 pub fn lock_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     steps_with_actions(lock_action(), max)
 }
@@ -150,7 +152,8 @@ pub fn record_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     steps_with_actions(action, max)
 }
 
-/// Generates steps whose operations are mostly allowed inside a transaction.
+/// Generates random steps from which to build a transaction. Most of their operations are allowed
+/// inside a transaction, but not all.
 pub fn part_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     let action = prop_oneof![
         4 => Just(Action::Create),
@@ -172,7 +175,8 @@ fn steps_with_actions(
     action: impl Strategy<Value = Action>,
     max: usize,
 ) -> impl Strategy<Value = Vec<Step>> {
-    // Favour the default values, so that most steps use the same names and succeed.
+    // Make 0 the most likely value, so that most steps use the same subject, client and device, and
+    // therefore succeed.
     let name_bits = prop_oneof![6 => Just(0_u8), 1 => any::<u8>()];
     let selector = prop_oneof![4 => Just(0_u8), 3 => Just(1_u8), 3 => any::<u8>()];
     let age = prop_oneof![4 => Just(0_u64), 2 => 0_u64..40_000, 1 => 0_u64..700_000];

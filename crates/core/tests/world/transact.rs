@@ -20,8 +20,9 @@ impl World {
         let operations = steps.iter().map(|step| self.operation(step)).collect::<Vec<_>>();
         let parts = operations.into_iter().zip(0_u64..).filter_map(|(operation, index)| {
             let mut part = Part::try_from(operation).ok()?;
-            // New token digests come from the request counter, which doesn't advance between the
-            // parts. Mix in the index to make them distinct.
+            // The digests of new tokens are derived from the request counter, which is the same for
+            // all operations of a transaction. Mix in the operation's index to make the digests
+            // distinct.
             match &mut part {
                 Part::Rotate(operation) => operation.successor.0[8] ^= index as u8,
                 Part::CreateFamily(operation) => operation.digest.0[8] ^= index as u8,
@@ -32,14 +33,16 @@ impl World {
         parts.collect()
     }
 
-    /// Builds a transaction command. Its `otherwise` branch is the first operation of `then`.
+    /// Builds a transaction that runs `then` if all comparisons hold, and otherwise runs only the
+    /// first operation of `then`.
     pub fn transaction(&mut self, compare: Vec<Comparison>, then: Vec<Part>) -> Arc<Command> {
         let otherwise = then.iter().take(1).cloned().collect();
         let operation = Operation::Transact(Box::new(Transact { compare, then, otherwise }));
         Arc::new(self.command(&Step::baseline(), operation))
     }
 
-    /// Derives comparisons of every type from the objects that the steps refer to.
+    /// Builds the conditions of a transaction from random steps. Each condition tests the object
+    /// that a step acts on, such as a record. Every type of `Comparison` can occur.
     pub fn comparisons(&mut self, steps: &[Step]) -> Vec<Comparison> {
         let operations = steps.iter().map(|step| self.operation(step)).collect::<Vec<_>>();
         let compared = operations.into_iter().filter_map(|operation| {
@@ -77,12 +80,13 @@ impl World {
         (self.output.replies[first_reply..].to_vec(), self.output.events[first_event..].to_vec())
     }
 
-    /// Converts a part of a transaction to a standalone command with the transaction's request id.
+    /// Converts one operation of the transaction `command` to a separate command with the same
+    /// request id.
     pub fn standalone_with_same_id(command: &Command, part: &Part) -> Arc<Command> {
         Arc::new(Command { operation: part.clone().into(), ..command.clone() })
     }
 
-    /// Converts a part of a transaction to a standalone command with a new request id.
+    /// Converts one operation of a transaction to a separate command with a new request id.
     pub fn standalone_with_new_id(&mut self, part: &Part) -> Arc<Command> {
         Arc::new(self.command(&Step::baseline(), part.clone().into()))
     }

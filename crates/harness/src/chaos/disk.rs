@@ -28,8 +28,9 @@ const UNMOUNT_RETRIES: u32 = 200;
 const UNMOUNT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A Perl script that shuts a file system down without flushing its journal. It uses the ioctl
-/// `FS_IOC_SHUTDOWN` (linux/fs.h), which safe Rust can't call. The script itself writes the marker
-/// file `unsynced` immediately before, so that the kernel has no time to write it back.
+/// `FS_IOC_SHUTDOWN` (linux/fs.h), which safe Rust can't call. The script writes the file
+/// `unsynced` immediately before the shutdown, so that the kernel has no time to flush that file.
+/// The loss of its data later proves that the power cut worked.
 const POWER_CUT_SCRIPT: &str = r#"
 my ($root, $bytes) = @ARGV;
 open(my $disk, "<", $root) or die "$!\n";

@@ -83,8 +83,8 @@ mod tests {
         let destination = Scratch::new_in(parent.path()).unwrap();
         let destination = evidence.save_to(destination, run.path(), &["node-1"]).unwrap();
 
-        // Remove the run's directory. Creating another one also cleans up abandoned directories,
-        // which must not affect the evidence.
+        // Remove the run's directory, and create a new scratch directory to trigger the cleanup of
+        // abandoned directories. The saved files in `destination` must survive both.
         drop((run, Scratch::new_in(parent.path()).unwrap()));
 
         let read = |name| std::fs::read_to_string(destination.join(name)).unwrap();

@@ -20,8 +20,9 @@ pub enum Fault {
     Bit,
     /// A node is upgraded from an older release to this build.
     Upgrade,
-    /// The network is partitioned. One node is isolated in one or both directions, a minority is
-    /// separated from the majority, or individual links are cut.
+    /// The network is partitioned in one of three ways: a node loses its incoming traffic, its
+    /// outgoing traffic or both; a minority is separated from the majority; or individual links are
+    /// cut.
     Partition,
     /// Disks run out of space.
     FullDisk,

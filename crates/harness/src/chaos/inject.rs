@@ -37,20 +37,21 @@ const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const CLOCK_OFFSETS_MS: [i64; 6] = [1_000, -1_500, 60_000, -600_000, 86_400_000, -86_400_000];
 /// Time for all threads of a process to stop after SIGSTOP.
 const SIGSTOP_DELAY: Duration = Duration::from_millis(50);
-/// The grace of the logins that are refreshed during an outage. It must cover the seconds that
-/// clients need to reconnect on a busy machine.
+/// The grace of the families whose tokens are refreshed during an outage. The grace must be longer
+/// than the few seconds that clients need to reconnect on a busy machine.
 const OUTAGE_GRACE: Duration = Duration::from_secs(8);
 /// The interval at which the injector checks that writes succeed, while it waits for a grace to
 /// expire after an outage.
 const SERVING_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of bits that one fault flips in sequence.
+/// The number of bits that one injection of `Fault::Bit` flips in a node's files, one bit at a
+/// time.
 const BIT_FLIP_COUNT: u64 = 10;
 /// The number of log lines to report for a node that has exited.
 const LOG_TAIL_LINES: usize = 12;
 
 /// A fault that took effect.
 pub(super) struct InjectedFault {
-    /// The number of injections.
+    /// The number of times that the fault was injected.
     pub times: u64,
     /// The affected nodes.
     pub nodes: Vec<usize>,
@@ -146,8 +147,9 @@ impl Injector<'_> {
         logins.refresh_during_outage().await?;
         try_join(self.restart(cluster, &nodes), logins.retry()).await?;
 
-        // Wait until the grace has expired. The grace pauses during an outage, and a slow machine
-        // may cause another one, so count only intervals in which a write succeeded.
+        // Wait until the grace of all spent tokens has expired. The grace pauses during an outage,
+        // and a slow machine may cause a further outage. So count an interval towards the wait only
+        // after a write has succeeded.
         for _ in 0..logins.max_grace().as_millis() / SERVING_CHECK_INTERVAL.as_millis() {
             self.wait_for_write().await?;
             sleep(SERVING_CHECK_INTERVAL).await;
@@ -167,7 +169,8 @@ impl Injector<'_> {
         let offset = CLOCK_OFFSETS_MS[self.rng.random_range(0..CLOCK_OFFSETS_MS.len())];
         cluster.set_clock(node, offset)?;
 
-        // The measurement is imprecise, so accept a skew of more than half the offset.
+        // Wait until the leader reports the node's clock skew. The leader's measurement is
+        // imprecise, so accept any skew that exceeds half of the injected offset.
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let observed_skew = loop {
             match cluster.clock_skew_ms(node).await {
@@ -211,7 +214,8 @@ impl Injector<'_> {
         let data_dir = cluster.data_dir(node);
         cluster.kill(node).await?;
 
-        // A flip counts as detected if it changes the report of `jeton inspect`.
+        // Run `jeton inspect` on the undamaged files first. A flipped bit counts as detected if the
+        // report then differs from this baseline.
         let baseline = inspect(self.binary, &data_dir).await?;
         let mut flip_count = 0;
         let mut is_reported = true;
@@ -273,16 +277,16 @@ impl Injector<'_> {
                 1 => ("receives nothing", Box::new(move |_, to| to == target)),
                 2 => ("can't send", Box::new(move |from, _| from == target)),
                 3 => {
-                    // Separate a minority, which consists of the target and the nodes that follow
-                    // it.
+                    // Cut a minority off from the other nodes. The minority consists of `target`
+                    // and the nodes with the next indexes.
                     let is_in_minority = move |node| distance(node, target) < count / 2;
                     (
                         "in the smaller half",
                         Box::new(move |a, b| is_in_minority(a) != is_in_minority(b)),
                     )
                 }
-                // With five or more nodes, form a ring in which each reaches only its two
-                // neighbours.
+                // With five or more nodes, cut links so that the nodes form a ring, in which each
+                // node reaches only its two neighbours.
                 _ if count > 4 => {
                     let is_far = move |a, b| distance(a, b) > 1 && distance(b, a) > 1;
                     ("in a ring", Box::new(is_far))
@@ -555,8 +559,8 @@ mod tests {
             bytes
         };
 
-        // Only the log has eligible bytes. The other files are empty, zero, superseded or
-        // temporary.
+        // Only `log/1` contains bytes that `FileBit::choose` may pick. Each other file is empty,
+        // filled with zeros, made obsolete by a base file, or temporary.
         write("STAMP", &[]);
         write("state/base-2", &[0; 9]);
         write("state/redo-2", &[1; 9]);

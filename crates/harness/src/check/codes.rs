@@ -135,8 +135,8 @@ mod tests {
             (Client, first_redemption(1)),
             (Thief, RedemptionOutcome::Already),
         ];
-        // Every result includes `Undecided`, because these histories have no node digests to
-        // compare.
+        // The checker always reports `Undecided` here, because these test histories include no
+        // state digests of nodes to compare.
         assert_eq!(violated_rules(valid, false), [Rule::Undecided]);
 
         let redeemed_twice = vec![(Client, first_redemption(1)), (Client, first_redemption(2))];
@@ -148,7 +148,8 @@ mod tests {
         let wrong_client = vec![(OtherClient, first_redemption(1))];
         assert_eq!(violated_rules(wrong_client, false), [Rule::DoubleRedemption, Rule::Undecided]);
 
-        // The attempt by the wrong client must not use up the code.
+        // If the legitimate client finds the code already redeemed after only another client's
+        // refused attempt, the checker must report the code as lost.
         let spent_by_wrong_client =
             vec![(OtherClient, RedemptionOutcome::Mismatch), (Client, RedemptionOutcome::Already)];
         assert_eq!(violated_rules(spent_by_wrong_client, false), [Rule::Lost, Rule::Undecided]);

@@ -1,4 +1,5 @@
-//! Checks that replicas have the same digest at the same position.
+//! Checks that all nodes had identical state, by comparing the state digests that they computed at
+//! the same position.
 
 use std::collections::BTreeMap;
 

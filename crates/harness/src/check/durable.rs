@@ -7,13 +7,14 @@ use crate::history::{Caller, ObservedFamily, ObservedRotation};
 
 /// Checks that every node has the family, and that the family's current token (its head) is the
 /// newest successor that a caller has received. The head may be one generation newer if a
-/// rotation's response was lost. Otherwise the node must accept the owner's newest token.
+/// rotation's response was lost. Unless the head is newer, the node must also accept the newest
+/// token that the legitimate client holds.
 pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     let newest = newest_acknowledged(trace);
 
-    // The newest token may have been rotated without the caller's knowledge. That is possible even
-    // after a `Revoked` response: the first attempt may have succeeded and lost its response, and
-    // the login was revoked before the retry.
+    // The cluster may have rotated the newest acknowledged token without the caller's knowledge.
+    // That is possible even if the call returned `Revoked`: its first attempt succeeded, the
+    // response was lost, and the family was revoked before the retry.
     let may_have_rotated = trace.family.rotations.iter().any(|rotation| {
         rotation.presented == newest
             && matches!(rotation.seen, ObservedRotation::Unknown | ObservedRotation::Revoked { .. })

@@ -45,7 +45,8 @@ fn check_guarded_writes(history: &History, report: &mut CheckReport) {
         fences.entry(&hold.lock).or_default().insert(hold.fence.0);
     }
 
-    // Group the successful writes by lock and version. Each one also reveals a granted fence.
+    // Group the successful writes by lock and record version. A successful write also proves that
+    // its fence was granted, so add that fence to `fences`.
     let mut records: BTreeMap<&LockName, BTreeMap<u64, (&GuardedWrite, GuardedVersion)>> =
         BTreeMap::new();
     for write in &history.guarded {
@@ -72,13 +73,15 @@ fn check_guarded_writes(history: &History, report: &mut CheckReport) {
             }
         }
 
-        // A fence is the position of its grant. A valid write therefore comes after its own fence,
-        // with no other fence in between.
+        // A fence equals the position at which its holder acquired the lock. So the position of a
+        // valid write is greater than the write's fence, and no other fence of the lock lies
+        // between the two.
         for (write, written) in versions.values() {
             let fence = write.fence.0;
             let position = written.position.0;
 
-            // `max` keeps the range valid if the write precedes its own fence.
+            // Search for a newer fence that was granted before the write. `max` prevents an
+            // inverted range, which would panic, if the write's position is not above its fence.
             let newer = fences[lock].range(fence + 1..position.max(fence + 1)).next();
             if position <= fence || newer.is_some() {
                 let detail = format!("{lock}: {fence} wrote at {position}, after {newer:?}");
@@ -123,7 +126,8 @@ mod tests {
         assert_eq!(count_overlaps(&[(1, 0, 10), (1, 20, 30)]), 1, "a fence granted twice");
     }
 
-    /// The fence of a write and, if it succeeded, the resulting version and position.
+    /// A write to a record that a lock protects: the fence that was sent and, if the write
+    /// succeeded, the record's new version and the write's position.
     type WriteCase = (u64, Option<(u64, u64)>);
 
     /// Counts violations in a history where the fences 10 and 20 were granted.

@@ -87,9 +87,9 @@ fn check_refusals(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     }
 }
 
-/// Returns whether a call in the history can have revoked the family with `cause` at `position`. If
-/// the revocation was observed by a `refused` call, only calls that were invoked before that call
-/// returned can have caused it.
+/// Returns whether any recorded call can have revoked the family with `cause` at `position`.
+/// `refused` is the call whose refusal reported the revocation, if any. A call that started after
+/// `refused` had returned can't be the cause.
 fn has_cause_in_history(
     trace: &FamilyTrace<'_>,
     cause: RevocationCause,

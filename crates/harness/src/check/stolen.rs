@@ -10,8 +10,8 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     for theft in trace.family.rotations.iter().filter(|r| r.caller == Caller::Thief) {
         let is_caught = match &theft.seen {
             ObservedRotation::Reused { revoked: true } | ObservedRotation::Revoked { .. } => true,
-            // These outcomes don't show whether the cluster checked the token for reuse. Another
-            // check reports unexpected refusals.
+            // An unknown outcome or an unexpected refusal doesn't show whether the cluster detected
+            // the reuse, so skip this theft. The module `durable` reports unexpected refusals.
             ObservedRotation::Unknown | ObservedRotation::Refused(_) => continue,
             _ => false,
         };

@@ -180,7 +180,8 @@ fn rotation_refused_as_revoked_may_have_taken_effect_earlier() {
     let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position: revoked_at };
     scenario.present(0, Caller::Owner, seen);
 
-    // An earlier attempt of the refused call may have added one generation, but not two.
+    // The call was refused, but an earlier attempt of it may have rotated the token. So the nodes
+    // may report generation 1, but not generation 2.
     scenario.set_on_all_nodes(&revoked_family(1, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
     scenario.set_on_all_nodes(&revoked_family(2, RevocationCause::Cutoff, revoked_at));
@@ -294,7 +295,8 @@ fn revoked_response_before_any_revocation_is_a_false_revocation() {
     let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position };
     scenario.present(0, Caller::Owner, seen);
 
-    // The revocation gets the reported position, but is invoked only after the refusal.
+    // Add a revocation at position 99, which the refusal has named as its cause. But the revocation
+    // call starts only after the refusal, so it can't be that cause.
     scenario.position = 98;
     let revoked_at = scenario.revoke(subject_target("alice"));
     assert_eq!(revoked_at, position);
@@ -366,7 +368,8 @@ fn state_digests_must_match_at_a_common_position() {
     assert_eq!(scenario.violated_rules(), [Rule::DigestsDiffer]);
     assert!(!check_history(&scenario.history, &scenario.nodes).digests_equal(&scenario.nodes));
 
-    // Without a common position, the digests can't be compared.
+    // Let one node report its state digest at a different position than the other nodes, so that
+    // the digests can't be compared.
     scenario.nodes[2].digests = [(Position(8_192), "aa".to_owned())].into();
     assert_eq!(scenario.violated_rules(), [Rule::Undecided]);
 }
@@ -379,7 +382,8 @@ fn unqueried_node_leaves_the_result_undecided() {
     assert_eq!(scenario.violated_rules(), [Rule::Undecided]);
 }
 
-/// This history results if the store treats a delayed duplicate of the owner's request as theft.
+/// The family in this test is revoked for reuse, although no thief presented a token. That would
+/// happen if the cluster treated a delayed duplicate of a legitimate request as theft.
 #[test]
 fn false_reuse_violation_prints_only_the_latest_rotations() {
     let mut scenario = Scenario::new();

@@ -1,5 +1,5 @@
-//! Checks that a local view denies a revoked user, at the latest when the view claims to be more
-//! recent than the revocation.
+//! Checks that a resource server's view denies access to a revoked user. The view may lag, but it
+//! must deny access once it reports being up to date as of a time after the revocation.
 
 use super::{CheckReport, Rule};
 use crate::history::History;
@@ -44,7 +44,8 @@ mod tests {
     use super::*;
     use crate::history::{Tick, ViewDelay};
 
-    /// Applies `change` to a valid observation, and returns the rules that the result violates.
+    /// Builds the `ViewDelay` of a correctly working view, modifies it with `change`, and returns
+    /// the rules that the checker then reports as violated.
     fn violated_rules(change: impl FnOnce(&mut ViewDelay)) -> Vec<Rule> {
         let mut delay = ViewDelay {
             tenant: TenantId::new("acme").unwrap(),

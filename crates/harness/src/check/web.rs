@@ -1,5 +1,5 @@
-//! Checks that a late save never restores a login after its logout, and that logins which were not
-//! logged out stay active.
+//! Checks that a request which saves its session after a logout never makes the login active again.
+//! Also checks that all other logins stay active.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -12,8 +12,9 @@ use crate::history::{Call, Tick};
 /// the difference is a margin for clock skew.
 const LATE_SET_REFUSAL_WINDOW: Duration = Duration::from_secs(8);
 
-/// Checks one login. An access that is concurrent with the logout may see either state, until some
-/// access has observed the logout.
+/// Checks the recorded reads and saves of one login. A call that overlaps the logout may see the
+/// login as active or as ended. Once any call has seen the login as ended, all later calls must see
+/// it as ended, too.
 pub fn check_login(login: &LoginHistory) -> CheckReport {
     let is_ended = |login_use: &&LoginUse| login_use.seen == ObservedLogin::Ended;
     let end_invoked = login.ended.map(|(_, call)| call.invoked);
@@ -24,8 +25,8 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
     let violation = match (login.uses.iter().filter(is_ended).find(is_before_logout), login.ended) {
         (Some(_), _) => Some((Rule::FalseRevocation, "was ended by nobody")),
         (None, Some((_, end))) => {
-            // The login has certainly ended once the logout has returned, or once any access has
-            // observed the logout, whichever comes first.
+            // Find the earliest time at which the login is known to have ended: when the logout
+            // call returned, or when a read or save reported the login as ended.
             let observed_end_times =
                 login.uses.iter().filter(is_ended).map(|login_use| login_use.call.returned);
             let known_ended_at = observed_end_times.fold(end.returned, Tick::min);
@@ -51,8 +52,9 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
     report
 }
 
-/// Returns whether `read` may have seen a new login. A Redis `SET` creates a new login if it takes
-/// effect more than [`LATE_SET_REFUSAL_WINDOW`] after the logout call `end`.
+/// Returns whether `read` may legitimately have found an active session after the logout call
+/// `end`. That is possible if a Redis `SET` took effect more than [`LATE_SET_REFUSAL_WINDOW`] after
+/// the logout, because such a `SET` counts as a new login.
 fn may_see_new_login(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
     let is_late = |save: &LoginUse| {
         // The latest time at which the save can have taken effect and been visible to the read.
@@ -76,10 +78,12 @@ mod tests {
     use crate::history::web::LoginKind::{Family, RedisSession, WebSession};
     use crate::history::web::ObservedLogin::{Accepted, Active, Ended, Unknown};
 
-    /// An access: its start and end in seconds, its kind, and its result.
+    /// One read or save of a login: the call's start and end time in seconds, whether it reads or
+    /// saves, and its result.
     type Use = (u64, u64, Access, ObservedLogin);
 
-    /// Checks a login with these uses. If `is_ended`, an erasure runs from second 10 to 15.
+    /// Runs the checker on a login whose reads and saves are `uses`. If `is_ended` is true, the
+    /// history also contains an erasure of the user, from second 10 to second 15.
     fn check_uses(kind: LoginKind, is_ended: bool, uses: &[Use]) -> CheckReport {
         let call = |from: u64, to: u64| Call {
             invoked: Tick(from * 1_000_000),
@@ -119,11 +123,13 @@ mod tests {
         let check_read_after =
             |kind, save| first_violated_rule(kind, true, &[save, (30, 31, Read, Active)]);
 
-        // The first save is within the refusal window, and the second follows the read.
+        // Neither save justifies an active session at second 30. The first save is within
+        // `LATE_SET_REFUSAL_WINDOW` of the logout, and the second save starts after the read.
         assert_eq!(check_read_after(RedisSession, (16, 17, Save, Accepted)), resurrected);
         assert_eq!(check_read_after(RedisSession, (32, 33, Save, Accepted)), resurrected);
 
-        // These saves may have taken effect between the end of the window and the read.
+        // Each of these saves may have taken effect after `LATE_SET_REFUSAL_WINDOW` had passed, but
+        // before the read. The read may therefore see a new login.
         assert_eq!(check_read_after(RedisSession, (16, 25, Save, Accepted)), None);
         assert_eq!(check_read_after(RedisSession, (16, 17, Save, Unknown)), None);
 

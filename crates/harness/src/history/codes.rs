@@ -29,7 +29,7 @@ pub struct Redemption {
 /// A caller that presents a code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Redeemer {
-    /// The client that the code was created for, or another instance of it.
+    /// Any instance of the OAuth client that the authorization code was issued to.
     Client,
     /// Another client, which must neither redeem nor invalidate the code.
     OtherClient,

@@ -12,8 +12,8 @@ pub struct Hold {
     pub lock: LockName,
     /// The fence that the cluster returned when it granted the lock.
     pub fence: Fence,
-    /// The first and the last moment when the holder was known to have the lock. `None`: the lease
-    /// was lost before the holder began its work.
+    /// The period in which the caller is known to have held the lock, or `None` if the caller lost
+    /// its lease before it began its work.
     pub held: Option<Call>,
 }
 
@@ -31,7 +31,8 @@ pub struct GuardedWrite {
     pub written: Option<GuardedVersion>,
 }
 
-/// A version of a guarded record.
+/// The result of a successful write to a record that a lock protects: the record's new version, and
+/// the write's position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuardedVersion {
     /// The record's version.

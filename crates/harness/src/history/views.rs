@@ -6,8 +6,8 @@ use jeton_core::ids::{Position, SubjectId, TenantId};
 
 use super::Tick;
 
-/// The delay with which one acknowledged revocation reached a local view, and any incorrect
-/// decisions that the view made meanwhile.
+/// How long one acknowledged revocation took to reach a resource server's view, and whether the
+/// view wrongly allowed or denied access during that time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewDelay {
     /// The tenant of the view.
@@ -20,8 +20,8 @@ pub struct ViewDelay {
     pub acknowledged: Tick,
     /// Time from the acknowledgement until the view denied access; `None` if it never did.
     pub denied_after: Option<Duration>,
-    /// The number of times that the view allowed the revoked user, while it claimed to be up to
-    /// date as of a time after the acknowledgement.
+    /// The number of times that the view allowed access for the revoked user, although the view
+    /// reported being up to date as of a time after the revocation was acknowledged.
     pub wrongly_allowed: u64,
     /// Whether the view denied access to a user who was not revoked.
     pub wrongly_denied: bool,

@@ -43,8 +43,8 @@ pub enum ObservedLogin {
     Active,
     /// The user is logged out.
     Ended,
-    /// A Redis `SET` returned OK. This doesn't show the login's state, because `SET` also returns
-    /// OK after a logout.
+    /// A Redis `SET` returned OK. That doesn't show whether the login is active, because the
+    /// cluster also returns OK when it ignores a `SET` after a logout.
     Accepted,
     /// There was no response. A write may still take effect.
     Unknown,

@@ -27,7 +27,7 @@ pub enum Family {
     Validate {
         /// The generation of the presented token.
         presented: u64,
-        /// Whether it is valid.
+        /// Whether the cluster reported the presented token as valid.
         #[serde(rename = "answer")]
         valid: bool,
     },
@@ -78,14 +78,16 @@ impl Operation for Family {
                 unchanged_if(matches!(answer, None | Some(RotateOutcome::Revoked)))
             }
             Self::Rotate { presented, answer } if presented == family.newest => match answer {
-                // The first attempt rotated the token, but its response was lost.
+                // The caller received no successor. Model the case in which the call's first
+                // attempt rotated the token, and the response to that attempt was lost.
                 None | Some(RotateOutcome::Superseded { .. } | RotateOutcome::Revoked) => {
                     with_head(presented + 1, None)
                 }
                 Some(RotateOutcome::Rotated(digest)) => with_head(presented + 1, Some(digest)),
                 Some(_) => Vec::new(),
             },
-            // The predecessor of the newest token can only be replayed.
+            // The presented token is the predecessor of the newest token, so the only valid
+            // response is a replay that returns the newest token.
             Self::Rotate { presented, answer } if presented + 1 == family.newest => match answer {
                 None => unchanged_if(true),
                 Some(RotateOutcome::Replayed(digest))
@@ -95,7 +97,8 @@ impl Operation for Family {
                 }
                 Some(_) => Vec::new(),
             },
-            // Any older token is superseded.
+            // A token that is two or more generations older than the newest token must be reported
+            // as superseded.
             Self::Rotate { answer, .. } => unchanged_if(match answer {
                 None => true,
                 Some(RotateOutcome::Superseded { newest }) => newest == family.newest,

@@ -30,7 +30,7 @@ pub enum Lock {
     },
     /// Reads the lock.
     Look {
-        /// The holder and its fence.
+        /// The lock's holder and that holder's fence, or `None` if the lock was free.
         #[serde(rename = "answer")]
         held: Option<(u32, u64)>,
     },
@@ -69,7 +69,8 @@ impl Operation for Lock {
                 }
                 (Some(AcquireOutcome::HeldBy(other)), Some((by, _))) => unchanged_if(by == other),
                 (Some(_), _) => Vec::new(),
-                // An acquisition without a response takes a free lock, with an unknown fence.
+                // The outcome of the `Acquire` is unknown, and the lock is free. If the call takes
+                // effect now, its caller holds the lock with a fence that is not yet known.
                 (None, None) => {
                     vec![LockState { held_by: Some((holder, None)), fence: lock.fence }]
                 }
@@ -89,7 +90,8 @@ impl Operation for Lock {
                     if by == holder
                         && known_fence.is_none_or(|known_fence| known_fence == fence) =>
                 {
-                    // A fence that is revealed for the first time must exceed all earlier fences.
+                    // If no earlier response has reported the current holder's fence, check that
+                    // this fence exceeds the fences of all earlier holders.
                     let fence_grows = known_fence.is_some() || fence > lock.fence;
                     if !fence_grows {
                         return Vec::new();

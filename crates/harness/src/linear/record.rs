@@ -27,7 +27,7 @@ pub enum Record {
     },
     /// Deletes the record.
     Delete {
-        /// Whether there was a record.
+        /// Whether the record existed before the call, or `None` if the outcome is unknown.
         #[serde(rename = "answer")]
         existed: Option<bool>,
     },
@@ -45,9 +45,9 @@ pub enum Record {
 pub enum PutCondition {
     /// No condition.
     Always,
-    /// There is no record.
+    /// The write succeeds only if the record doesn't exist.
     Absent,
-    /// The record has this version.
+    /// The write succeeds only if the record has this version.
     Version(u64),
 }
 
@@ -95,7 +95,8 @@ impl Operation for Record {
     type Object = Register;
 
     fn apply(&self, record: &Register) -> Vec<Register> {
-        // Whether the response is possible, and the state afterwards.
+        // Determine whether the recorded response is possible in the record's current state, and
+        // the record's state after the operation.
         let (is_possible, after) = match self {
             Self::Put { when, value, answer } => {
                 let result = record.evaluate_put(*when);

@@ -13,7 +13,8 @@ use super::Operation;
 pub enum Session {
     /// Creates the session, and returns whether its id was free.
     Create {
-        /// Whether the id was free.
+        /// Whether the call created the session, because its id was unused. `None` if the outcome
+        /// is unknown.
         #[serde(rename = "answer")]
         made: Option<bool>,
     },

@@ -23,7 +23,7 @@ pub enum Subject {
     Look {
         /// The login.
         login: u32,
-        /// Whether it is active.
+        /// Whether the cluster reported the login as active.
         #[serde(rename = "answer")]
         active: bool,
     },

@@ -67,8 +67,8 @@ fn one_token_has_one_successor() {
         2
     );
 
-    // A rotation with an unknown outcome may or may not have happened. But once a replay has shown
-    // that it did, the first token can't be valid any more.
+    // A rotation with an unknown outcome may or may not have happened. Once a replay has proved
+    // that the rotation happened, the token of generation 0 must no longer be reported as valid.
     let unknown_rotation = Family::Rotate { presented: 0, answer: None };
     assert_linearizable([
         (0, 0, unknown_rotation.clone()),
@@ -124,7 +124,8 @@ fn a_lock_has_one_holder_and_fences_grow() {
     // The outcome of the release is unknown, so it may have happened.
     assert_linearizable([(0, 1, acquire(1, 5)), (2, 0, release(1, None)), (4, 5, acquire(2, 9))]);
 
-    // An acquisition with an unknown outcome can explain a held lock, but not a free one.
+    // An `Acquire` with an unknown outcome can explain why later calls find the lock held. It can't
+    // explain why a lock that another holder has acquired is found free.
     let unknown_acquire = Lock::Acquire { holder: 3, answer: None };
     let refused = Lock::Acquire { holder: 4, answer: Some(AcquireOutcome::HeldBy(3)) };
     assert_linearizable([
@@ -186,7 +187,8 @@ fn session_ends_once_and_logout_revokes_earlier_logins() {
         3
     );
 
-    // A login that is concurrent with the logout may survive it, but an earlier login may not.
+    // A login that overlaps the call "log out everywhere" may stay active. A login that completed
+    // before that call must be revoked.
     let read = |login, active| Subject::Look { login, active };
     let log_in = |login| Subject::LogIn { login };
     let log_out = || Subject::LogOutEverywhere;
@@ -247,8 +249,8 @@ fn random_history(rng: &mut StdRng, calls: u64) -> Vec<(u64, u64, Record)> {
         let completed = with_response(&request, &register);
         register = completed.apply(&register).remove(0);
 
-        // The operation takes effect at `tick`. Spread the call around that moment, and lose the
-        // responses to 5 % of the writes.
+        // The operation takes effect at `tick`. Let the call start a random time before `tick`, and
+        // return a random time after it. Simulate a lost response for 5 % of the writes.
         let request_delay = rng.random_range(0..25);
         let response_delay = rng.random_range(1..25);
         let is_response_lost = rng.random_bool(0.05) && request.without_response().is_some();

@@ -18,7 +18,8 @@ pub enum Watch {
     },
     /// A watcher receives its next revocation.
     Receive {
-        /// The number of revocations that this watcher had received before this one.
+        /// The zero-based index of this revocation among all revocations that the watcher has
+        /// received.
         place: usize,
         /// The revoked user, or `None` if the watcher is up to date and there is no further
         /// revocation.

@@ -16,7 +16,8 @@ use super::plan::{SHORT_GRACE, TENANTS, THEFT_DELAY};
 use super::{Workload, calls};
 use crate::history::{self, ObservedRotation, Target};
 
-/// Frequency of each scenario, per thousand. The remainder are plain rotations.
+/// These four constants give how many of every 1,000 actions of a caller simulate each special
+/// case. All remaining actions are plain rotations.
 const LOST_REPLIES_PER_MILLE: u32 = 60;
 const STAMPEDES_PER_MILLE: u32 = 3;
 const THEFTS_PER_MILLE: u32 = 12;
@@ -25,11 +26,12 @@ const LOGOUTS_PER_MILLE: u32 = 2;
 /// The longest time that a caller waits before it abandons a call to simulate a lost response.
 const LOST_REPLY_TIMEOUT_MS_MAX: u64 = 12;
 
-/// If more than this passes from the start of one successful rotation to the end of the next, the
-/// cluster may have detected an outage in between, which restarts the grace.
+/// The longest time from the start of one successful rotation to the end of the next that rules out
+/// an outage. After a longer time, the cluster may have detected an outage, and restarted the grace
+/// of spent tokens.
 const OUTAGE_THRESHOLD: Duration = Duration::from_secs(2);
-/// Once the cluster has been available for this long, the grace of all previously spent tokens has
-/// expired, even if an outage restarted it.
+/// The longest time that the grace of a spent token can last, even if an outage has restarted the
+/// grace. Only time in which the cluster is available counts.
 const RESTARTED_GRACE_MAX: Duration = SHORT_GRACE.saturating_mul(4);
 
 pub(crate) struct Caller {
@@ -40,8 +42,8 @@ pub(crate) struct Caller {
     /// Families that stay idle until a thief presents one of their tokens, ordered by the time of
     /// the theft.
     victims: VecDeque<(Instant, OwnedFamily)>,
-    /// The latest period in which this caller's rotations succeeded so often that the cluster can't
-    /// have had an outage.
+    /// The latest period in which the cluster certainly had no outage, because this caller's
+    /// successful rotations were at most `OUTAGE_THRESHOLD` apart.
     outage_free: Range<Instant>,
 }
 
@@ -98,7 +100,8 @@ impl Caller {
             && has_thieves
             && !family.spent.is_empty()
         {
-            // Leave the family idle until its grace has expired; `run` then simulates the theft.
+            // Leave the family unused until the grace of its spent tokens has expired. `run` then
+            // presents one of those tokens as a thief.
             return self.victims.push_back((Instant::now() + THEFT_DELAY, family));
         } else if roll >= 1_000 - LOGOUTS_PER_MILLE {
             self.log_out(&family).await
@@ -109,8 +112,8 @@ impl Caller {
         self.keep_or_replace(family, status).await;
     }
 
-    /// Returns an active family to the caller's pool. Replaces an ended family by a new login of
-    /// the same user, unless the workload has stopped.
+    /// Puts `family` back into the caller's pool if it is active. If it has ended, creates a new
+    /// family for the same user instead, unless the workload has stopped.
     async fn keep_or_replace(&mut self, family: OwnedFamily, status: FamilyStatus) {
         match status {
             FamilyStatus::Active => self.families.push(family),
@@ -126,7 +129,8 @@ impl Caller {
     async fn rotate(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
         let invoked = Instant::now();
         let (seen, token) = self.present_newest_token(family).await;
-        // A success extends the period without an outage, or starts a new one after a long gap.
+        // A successful rotation extends the period `outage_free`. If the previous success is more
+        // than `OUTAGE_THRESHOLD` ago, there may have been an outage, so start a new period.
         if token.is_some() {
             if self.outage_free.end.elapsed() > OUTAGE_THRESHOLD {
                 self.outage_free.start = Instant::now();
@@ -232,11 +236,12 @@ impl Caller {
 
         let owner_status = rotation.map(|(seen, token)| apply_response(&mut family, seen, token));
         let status = match theft.0 {
-            // The theft may or may not have revoked the family. The owner's next rotation finds
-            // out.
+            // The thief's call has an unknown outcome, so it may have revoked the family. The
+            // legitimate client's next rotation will show whether the family is still active.
             ObservedRotation::Unknown => owner_status.unwrap_or(FamilyStatus::Active),
-            // The family should be revoked now. Record what the owner's next refresh returns, and
-            // replace the family.
+            // The thief got a response, so the family should be revoked now. Refresh once more as
+            // the legitimate client, so that the checker can verify the revocation. Then replace
+            // the family.
             _ => {
                 self.present_newest_token(&family).await;
                 FamilyStatus::Ended
@@ -276,7 +281,8 @@ impl Caller {
         .await
     }
 
-    /// Returns this caller's client for `offset` 0, and another caller's client otherwise.
+    /// Returns one of the workload's shared clients. An `offset` of 0 selects this caller's usual
+    /// client, and higher offsets select the following clients.
     fn client(&self, offset: usize) -> &Client {
         let clients = &self.workload.clients;
         &clients[(self.number + offset) % clients.len()]
@@ -318,8 +324,8 @@ fn apply_response(
         | ObservedRotation::Refused(_) => {
             return FamilyStatus::Ended;
         }
-        // The token may be spent, so presenting it under a new request id could count as theft.
-        // Stop using the family.
+        // The rotation may have spent the token. Presenting the token again under a new request id
+        // could then count as theft, so stop using the family.
         ObservedRotation::Unknown => return FamilyStatus::Ended,
         _ => {}
     }

@@ -17,8 +17,8 @@ use jeton_core::token::NativeToken;
 use super::plan::{CALL_TIMEOUT, TenantPlan};
 use crate::history::{FamilyKey, ObservedRotation, RedemptionOutcome, Roots, Successor};
 
-/// Timeout for a rotation, including retries. It may exceed the grace, because each retry carries
-/// the time of the first attempt, and so doesn't count as reuse.
+/// Timeout for a rotation, including retries. The timeout may exceed the grace: each retry carries
+/// the time of the first attempt, so the cluster doesn't treat a late retry as reuse.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Creates a tenant without a limit on rotations, unless it exists already.

@@ -15,7 +15,7 @@ use crate::history::{CodeHistory, Redeemer, Redemption, RedemptionOutcome, Roots
 const CLIENT_INSTANCES: usize = 6;
 /// The id of an OAuth client that must not be able to redeem the codes.
 const OTHER_CLIENT: &str = "stranger";
-/// Each code is stolen with a probability of 1 in this number.
+/// A thief replays, on average, one out of every `STOLEN_ONE_IN` authorization codes.
 const STOLEN_ONE_IN: u32 = 4;
 
 /// Creates and redeems authorization codes until the workload stops.
@@ -46,7 +46,8 @@ async fn exercise_code(
         return;
     }
 
-    // The unrelated client tries once alone, and once concurrently with the legitimate client.
+    // An unrelated OAuth client tries to redeem the code twice: first alone, and then concurrently
+    // with the instances of the legitimate client.
     let mut redemptions =
         vec![redeem(workload, 0, tenant, &roots, code, Redeemer::OtherClient).await];
     let attempts = (0..=CLIENT_INSTANCES).map(|nth| {
