@@ -75,8 +75,8 @@ impl RedisConnection {
                 }
             };
 
-            // Without an API key, send an empty password. A node without access control would
-            // report a non-empty password, because it can't verify it.
+            // Without an API key, send an empty password instead of a placeholder. A node without
+            // access control can't verify passwords, and would report that it has received one.
             let password = key.as_ref().map_or("", |key| key.reveal());
             let replies = connection.ask(&[vec!["AUTH", tenant.as_str(), password]]).await?;
             match replies.into_iter().next() {

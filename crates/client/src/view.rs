@@ -214,9 +214,10 @@ impl RevocationView {
     /// blocks or allocates. A token that is known to be revoked is denied even if the view is
     /// stale.
     pub fn check(&self, claims: &Claims<'_>) -> Verdict {
-        // The order matters: read the confirmation time, then the revocations, then the clock. If
-        // this task is paused in between, it has used outdated revocations. It then computes a high
-        // age and returns `Stale`, even if the view has caught up in the meantime.
+        // Read the time of the last acknowledged heartbeat first, then the revocations, and the
+        // clock last. If this task is paused in between, the revocations that it has read may be
+        // out of date. With this order, the pause counts towards the view's age, so the check
+        // returns `Stale` even if the view has caught up in the meantime.
         let confirmed_at = self.shared.confirmed_at();
         let marks = self.shared.marks.load();
         let Ok(access) = access::check_claims(&**marks, claims);
@@ -224,8 +225,9 @@ impl RevocationView {
             return Verdict::Denied(denied);
         }
 
-        // The absence of a revocation proves nothing if the token predates the retained history, an
-        // id is invalid, or a `jti` lacks the client that is needed to look it up.
+        // The view has found no revocation. That doesn't prove that the token is active if the
+        // token is older than the retained revocation history, if one of its ids is invalid, or if
+        // it has a `jti` but no client to look the `jti` up with.
         let ids = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
         let lacks_client = claims.jti.is_some() && claims.client.is_none();
         if lacks_client || !marks.covers(claims) || !ids.into_iter().flatten().all(is_valid_id) {

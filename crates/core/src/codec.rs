@@ -44,8 +44,8 @@ use output::ByteCounter;
 pub use plain::PlainError;
 use plain::{Plain, Reader, Writer};
 
-/// The leading byte of a value in form 1. An empty value, such as that of an index entry, consists
-/// of this byte alone.
+/// The first byte of a value that is encoded in form 1, the oldest version of the encoding. An
+/// empty value, such as that of an index entry, consists of this byte alone.
 pub const FORMAT: u8 = Form::First as u8;
 
 /// The leading byte of a value in form 4, which uses varints. Only rows with a [`plain`] layout use
@@ -80,7 +80,8 @@ pub enum FormError {
     /// The value has a field or a variant that this release doesn't know.
     #[error("it contains a field or variant that this release doesn't know")]
     UnknownField,
-    /// The value sets a field that forms 1 and 2 can't represent, so it must be encoded in form 3.
+    /// The value sets a field that the legacy encodings (forms 1 and 2) can't represent. It must be
+    /// encoded in form 3, which stores each structure's field count.
     #[error("it uses a field that this form can't encode")]
     NeedsCountedForm,
 }
@@ -113,7 +114,7 @@ pub enum DecodeError {
     /// The input exceeds the size limit.
     #[error("{len} bytes: the limit is {max}")]
     TooLarge {
-        /// The number of bytes.
+        /// The size of the input in bytes.
         len: usize,
         /// The limit.
         max: usize,
@@ -137,10 +138,11 @@ pub enum DecodeError {
     },
 }
 
-/// Encodes `value`, starting with the number of its form.
+/// Encodes `value`. The first byte of the result is its form, the version of the encoding.
 #[must_use]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    // Reserve one byte for the form, which is known only after encoding.
+    // Reserve the first byte for the encoding's version (its form), which is known only after the
+    // value has been encoded.
     let mut encoded = write::write::<Vec<u8>>(value, 1);
     encoded.bytes[0] = encoded.form as u8;
     encoded.bytes
@@ -307,7 +309,8 @@ pub(crate) fn decode_plain<T: Plain, L: Plain + DeserializeOwned + Default>(
         let mut reader = Reader::new(body, found == COMPACT_FORM);
         let row = T::read(&mut reader).map_err(DecodeError::Plain)?;
 
-        // A compact row has added fields only if bytes remain. They are then encoded as in form 3.
+        // In the compact encoding, any bytes after the row are the fields that newer releases have
+        // added. They are encoded with a field count (form 3).
         let form = match found {
             COMPACT_FORM if reader.rest.is_empty() => Form::First,
             COMPACT_FORM => Form::Counted,

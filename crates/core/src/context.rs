@@ -119,7 +119,8 @@ impl Context<'_> {
             return Ok(Some(Arc::clone(tenant)));
         }
 
-        // Replicas may have different cache contents, so a miss must not count against the budget.
+        // Don't charge this read to the command's budget. Replicas may have cached different
+        // tenants, but must all compute the same cost.
         let loaded = unmetered(self.tables, |tables| Tenant::load(tables, id))?;
         let Some(tenant) = loaded else { return Ok(None) };
         let tenant = Arc::new(tenant);

@@ -51,8 +51,7 @@ impl LoadedFamily {
         liveness(self.row.expires_at, self.row.idle_expires_at, self.revoked.as_ref(), now, at)
     }
 
-    /// Clears a suspension from `revoked`, so that only a permanent revocation affects the
-    /// liveness.
+    /// Returns the family as if it were not suspended. A revocation in `revoked` is kept.
     pub(crate) fn without_suspension(self) -> Self {
         Self { revoked: self.revoked.filter(RevokedBy::is_permanent), ..self }
     }
@@ -107,7 +106,8 @@ pub(crate) fn find_revocation(
     let mut next = Some((family, None));
     while let Some((family, bound_at)) = next.take() {
         let Some(bytes) = rows.tables.get(&keys::family(rows.id(), family))? else {
-            // The row is gone, but a denial may still record that the family was revoked.
+            // The family's row has been removed, but a denylist entry may still record that the
+            // family was revoked.
             let denial =
                 denial::in_force(rows, &keys::denied_root(rows.id(), Root::Family(family)))?;
             revoked = roots::earliest(
@@ -118,7 +118,8 @@ pub(crate) fn find_revocation(
         };
 
         let row = read(rows.tenant, family, &bytes)?;
-        // A parent that is newer than its child is a different family with the same id.
+        // If this family was created after its supposed child, it is not the parent. It has only
+        // reused the parent's id.
         if bound_at.is_some_and(|bound_at| row.created > bound_at) {
             break;
         }

@@ -31,10 +31,10 @@
 pub mod planted;
 pub mod release;
 
-// Row access and metering.
+// Access to the stored rows, and accounting of the work that each command does.
 pub mod tables;
 
-// The errors of rules and reads.
+// The errors of commands and reads.
 pub mod error;
 
 // Encoding and key layout.
@@ -50,7 +50,7 @@ mod revocation;
 mod session;
 mod tenant;
 
-// The rules that build on the previous layer.
+// The rules that depend on the core rules above.
 mod admin;
 mod lock;
 pub mod redis;

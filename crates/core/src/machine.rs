@@ -40,7 +40,8 @@ pub enum ApplyError {
     UnsupportedLevel(#[from] UnsupportedLevel),
 }
 
-/// The state machine without its rows.
+/// The replicated state machine, which applies log entries. Its rows are stored separately, and
+/// passed in with each entry.
 #[derive(Debug)]
 pub struct Machine {
     meta: Meta,
@@ -126,7 +127,8 @@ impl Machine {
             index.0
         );
 
-        // Advance both clocks before the first command, and record a clock jump or an outage.
+        // Before the first command, advance the lease clock and the main clock. If there was a long
+        // gap since the previous log entry, record it as a clock jump or an outage.
         self.meta.lease_clock = self.meta.lease_clock.plus(entry.lease_advance);
         self.meta.position = first_position;
         let mut ctx = self.ctx(tables, replies);
@@ -149,8 +151,8 @@ impl Machine {
                 replies.begin_command(offset);
                 self.run_command(&mut Metered::new(&mut *tables, &budget), command, replies)?
             } else {
-                // A position can't represent this offset. This is only a safeguard, because an
-                // entry with so many commands can't be proposed or decoded.
+                // The log entry has too many commands to give this command a position. This is only
+                // a safeguard, because such an entry can't be proposed or decoded.
                 let max = limits::BATCH_COMMANDS_MAX;
                 let refusal = Refusal::limit("BATCH_COMMANDS_MAX", max);
                 let position = self.meta.position;
@@ -274,8 +276,8 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
 
     let operation = &command.operation;
     match (operation, &tenant) {
-        // Rotations and touches bypass the reply cache, because the family's row identifies their
-        // retries.
+        // `Rotate` and `Touch` don't use the reply cache, because the family's row contains enough
+        // information to recognize a retry.
         (Operation::Rotate(command), Some(tenant)) => {
             if request::is_rotation_before_jump(ctx, tenant, request_name, command)? {
                 return Ok(ctx.reply(Err(Refusal::StaleRequest)));
@@ -316,9 +318,11 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     };
     let reply = ctx.reply_from_outcome(outcome)?;
 
-    // Some commands change nothing, and a retry should evaluate them again: Redis commands whose
-    // guard failed, a lookup that found its record, and requests that were refused because of a
-    // rate limit or pending sweeps.
+    // Don't cache the following replies. Their commands changed nothing, so a retry should be
+    // evaluated again:
+    // - Redis commands whose precondition failed,
+    // - a lookup that found its record,
+    // - a refusal because of a rate limit or pending sweeps.
     let skips_cache = match &reply.outcome {
         Ok(Done::KeysRan(ran)) => ran.answers.is_none(),
         Ok(Done::RecordFound(_)) => true,

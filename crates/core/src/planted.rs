@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// Declares the faults, and their list.
+/// Declares the enum `Fault`, and the list of its variants, `Fault::ALL`.
 macro_rules! faults {
     ($( $(#[doc = $doc:literal])+ $name:ident, )*) => {
         /// A deliberate bug that a test can enable. Each variant describes the faulty behaviour.
@@ -21,65 +21,73 @@ macro_rules! faults {
 }
 
 faults! {
-    /// The write-ahead log reports entries as durable without an fsync.
+    /// Injected bug: the write-ahead log reports entries as durable without an fsync.
     LostSync,
-    /// The log reports entries as durable before they are written.
+    /// Injected bug: the log reports entries as durable before they are written.
     EarlyConfirmation,
-    /// A vote is kept in memory only.
+    /// Injected bug: a node keeps its Raft vote only in memory.
     ForgottenVote,
-    /// Reads trust the node's own state, without a quorum.
+    /// Injected bug: a node serves reads from its own state, without confirmation by a majority.
     UnconfirmedRead,
-    /// Leases expire by the leader's wall clock instead of its monotonic clock.
+    /// Injected bug: leases expire by the leader's wall clock instead of its monotonic clock.
     WallTimeLease,
-    /// The leader applies entries with a different timestamp than its followers.
+    /// Injected bug: the leader applies entries with a different timestamp than its followers.
     DivergentReplica,
-    /// Fast failover happens only if the leader's port is closed.
+    /// Injected bug: failover is slow, unless the old leader's port is closed.
     LateElection,
-    /// Each rotation extends the grace of all earlier tokens.
+    /// Injected bug: each rotation extends the grace of all earlier tokens.
     SlidingGrace,
-    /// A token that is presented again gets another successor.
+    /// Injected bug: a token that is presented again gets a second, different successor.
     SecondSuccessor,
-    /// A cutoff fails to revoke logins that were created shortly before it.
+    /// Injected bug: a cutoff fails to revoke logins that were created shortly before it.
     LenientCutoff,
-    /// Replies are not cached, so a retried request is executed again.
+    /// Injected bug: replies are not cached, so a retried request is executed again.
     ForgottenReply,
-    /// A record is replaced whatever its version is.
+    /// Injected bug: a write replaces a record without checking the expected version.
     BlindPut,
-    /// A consumed record can be consumed again.
+    /// Injected bug: a consumed record can be consumed again.
     ReusableCode,
-    /// Entries of an index stay when their record is gone.
+    /// Injected bug: a record's index entries remain after the record is removed.
     LeftIndexEntry,
-    /// Locks that are granted soon after each other have the same fence.
+    /// Injected bug: locks that are granted soon after each other have the same fence.
     RepeatedFence,
-    /// Watchers miss some revocations.
+    /// Injected bug: watchers miss some revocations.
     MissedNotice,
-    /// A family remembers the requests of its last four rotations only.
+    /// Injected bug: a family recognizes retries of only its last four rotations.
     ForgottenRotation,
-    /// After a stall, a node ignores how long requests have waited in its socket buffers.
+    /// Injected bug: after a stall, a node ignores how long requests have waited in its socket
+    /// buffers.
     UnnoticedStandstill,
-    /// A stall doesn't count against the deadlines of writes.
+    /// Injected bug: the time for which a node was stalled doesn't count against the deadlines of
+    /// writes.
     LateWrite,
-    /// A follower treats its own vote and the leader's as a quorum, whatever the number of voters.
+    /// Injected bug: a follower treats its own vote and the leader's as a majority, whatever the
+    /// number of voters.
     UncountedVotes,
-    /// A follower applies an entry early, based on the leader's commit promise, without waiting for
-    /// its own fsync.
+    /// Injected bug: when the leader allows a follower to apply an entry early, the follower
+    /// doesn't wait for its own fsync of that entry.
     UnsyncedPromise,
-    /// Reads wait only for the leader's commit index, although followers may have applied later
-    /// entries based on the leader's commit promises.
+    /// Injected bug: reads wait only for the leader's commit index, although the leader may have
+    /// allowed followers to apply later entries early.
     IgnoredPromise,
-    /// A leader that is deposed just after its election waits for the election timeout.
+    /// Injected bug: a node that loses its leadership just after being elected waits for the whole
+    /// election timeout.
     IdleWinner,
-    /// An invalidation waits for an unresponsive member without allowing for clock drift.
+    /// Injected bug: the time for which the reply to a revocation waits for an unresponsive member
+    /// has no margin for clock drift.
     ShortWait,
-    /// A login that evicts another login doesn't count as an invalidation.
+    /// Injected bug: when a new login evicts another login, the reply doesn't wait until all nodes
+    /// have seen the eviction.
     UnlistedEnd,
-    /// Invalidations don't wait for a member that was just removed but still serves local checks.
+    /// Injected bug: replies to revocations don't wait for a member that was just removed, although
+    /// that member still checks tokens against its local state.
     ForgottenMember,
-    /// Invalidations stop waiting as soon as local checks are turned off.
+    /// Injected bug: as soon as local token checks are turned off, replies to revocations stop
+    /// waiting for the other nodes.
     ForgottenSetting,
-    /// An outage uses up the grace of spent tokens instead of restarting it.
+    /// Injected bug: an outage uses up the grace of spent tokens instead of restarting it.
     UnnoticedOutage,
-    /// An idle leader writes nothing, so that idle time counts as an outage.
+    /// Injected bug: an idle leader writes no log entries, so that idle time counts as an outage.
     MissingPulse,
 }
 
@@ -97,8 +105,8 @@ impl Fault {
         Self::CAN_BE_PLANTED && PLANTED_FAULT.load(Ordering::Relaxed) == self as u8
     }
 
-    /// Plants this fault in the whole process, instead of any other. Has no effect unless
-    /// [`Self::CAN_BE_PLANTED`].
+    /// Enables this fault for the whole process, and disables any other fault. Has no effect unless
+    /// [`Self::CAN_BE_PLANTED`] is true.
     pub fn plant(self) {
         PLANTED_FAULT.store(self as u8, Ordering::Relaxed);
     }

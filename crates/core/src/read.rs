@@ -49,7 +49,7 @@ pub use crate::tenant::{tenant_keys, was_deleted};
 pub use crate::token::mac::TenantKeys;
 pub use match_counter::MatchCounter;
 
-/// The result of evaluating a rotation as a read.
+/// The result of a rotation's dry run, which shows whether the rotation must be written to the log.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RotationRead {
     /// The final reply. No log entry is needed.
@@ -84,7 +84,8 @@ impl DecodedTenants {
         id: &TenantId,
     ) -> Result<Option<TenantSnapshot>, TablesError> {
         let Some(row) = tables.get(&keys::tenant(id))? else { return Ok(None) };
-        // Compare by address, which also detects a row that was rewritten with the same bytes.
+        // Compare the buffers' memory addresses instead of their contents. The cached tenant is out
+        // of date after any write to its row, even if the bytes are the same.
         if let Some((cached_row, decoded)) = self.cache.get(id)
             && std::ptr::eq::<[u8]>(&**cached_row, &*row)
         {
@@ -136,7 +137,8 @@ pub fn past_family(
     let revoked = loaded.revoked.clone().filter(|by| by.is_permanent() && by.at <= idle);
     let view = family::view(family, loaded, now);
 
-    // After the retention period, the view reports `NotFound`. Replace that with the actual cause.
+    // For a family whose retention period has passed, the result would report `NotFound`. Report
+    // the revocation or expiry that ended the family instead.
     let actual_cause = || revoked.map_or(Refusal::Expired { absolute, idle }, Refusal::Revoked);
     let dead = view.dead.map(|dead| if dead == Refusal::NotFound { actual_cause() } else { dead });
     Ok(FamilyView { dead, ..view })
@@ -184,7 +186,8 @@ pub fn client_by_token(
     token: &Presented,
 ) -> Result<ClientId, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
-    // At time zero, no family is past its retention, so every stored row is found.
+    // Look the token up as if the time were zero. No family's retention period has passed at that
+    // time, so the lookup finds every family that is still stored.
     let found = opaque::resolve(loaded_tenant.rows(tables, UnixMs(0)), token)?;
     Ok(found.ok_or(Refusal::NotFound)?.1.row.client)
 }
@@ -259,7 +262,8 @@ pub fn record(
 }
 
 /// Returns a record that the caller intends to delete. Unlike [`record`], this also finds a record
-/// that is hidden by a suspension, or has expired only because of a doubted clock jump.
+/// that is hidden by a suspension, or has expired only because of a recent clock jump that may be
+/// undone.
 ///
 /// # Errors
 /// As for [`record`].
@@ -291,7 +295,8 @@ pub fn newest_record(
     Ok(view::newest(rows, kind, index, view::get)?.ok_or(Refusal::NotFound)?)
 }
 
-/// Returns the newest record with an index key among those that [`record_to_delete`] finds.
+/// Returns the newest record that has the given index key. Unlike [`newest_record`], this also
+/// considers the hidden records that [`record_to_delete`] finds.
 ///
 /// # Errors
 /// As for [`newest_record`].
@@ -376,8 +381,8 @@ pub fn record_kinds(
     Ok(kinds.into_iter().map(|(kind, row)| (kind, row.settings(), row.logins())).collect())
 }
 
-/// Loads the tenant. Refuses if the record kind limits failed lookups, because a read can't count
-/// them.
+/// Checks that records of `kind` may be fetched by a read, and returns the tenant. Refuses if the
+/// kind limits the number of failed lookups, because counting a failed lookup requires a write.
 fn check_kind_readable(
     tables: &dyn ReadTables,
     tenant: &TenantId,

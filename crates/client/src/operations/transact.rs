@@ -221,7 +221,8 @@ impl Transaction {
         let header = Header::new(tenant.id(), request_name).part_macs(&macs);
         let (result, position) = into_result(tenant.mutate(header, &command, deadline).await?)?;
 
-        // Decode the responses with the secrets of the branch that ran.
+        // Select the branch that ran, `then` or `otherwise`. Decoding its responses needs the token
+        // secrets that were generated for its steps.
         let unmet = result.unmet.map(|index| index as usize);
         let steps = if unmet.is_none() { then } else { otherwise };
         let outcome = match result.ran {

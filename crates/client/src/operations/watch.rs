@@ -37,7 +37,8 @@ use crate::error::Error;
 use crate::transport::headers::KeyedChannel;
 use crate::transport::node;
 
-/// The initial bound of the reconnect backoff. It doubles after each round through all nodes.
+/// The initial upper limit of the delay before reconnecting. The limit doubles each time that the
+/// watcher has tried all nodes.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum number of times that the backoff doubles while all nodes are down or refuse the
 /// watch.
@@ -198,8 +199,9 @@ impl Watcher {
         }
     }
 
-    /// Returns the next notice. Unlike [`Self::try_next`], this also returns [`Notice::Fresh`]
-    /// while the events of a sweep are still missing, so the caller must check `is_incomplete`.
+    /// Returns the next notice. Unlike [`Self::try_next`], this returns [`Notice::Fresh`] even
+    /// while the cluster is still writing the events of a large revocation. The caller must check
+    /// `is_incomplete` to detect that case.
     pub(crate) async fn receive(&mut self) -> Result<Notice, Error> {
         loop {
             let result = match self.stream {

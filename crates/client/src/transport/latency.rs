@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout};
 use super::node;
 use crate::config::Config;
 
-/// The client doesn't switch endpoints to gain this much latency or less.
+/// The client switches to another endpoint only if that lowers the latency by more than this
+/// amount.
 const LATENCY_TOLERANCE: Duration = Duration::from_millis(5);
 /// The number of calls per measurement. The fastest call gives the latency.
 const SAMPLE_COUNT: u32 = 3;

@@ -151,8 +151,9 @@ impl PipeConnection {
     }
 }
 
-/// Handles a rejected stream. If the node gave a known reason, the connection is kept for
-/// administration calls.
+/// Handles a node's refusal to open the operation stream. If the node has not started, is
+/// overloaded or denies access, the connection is kept for administration calls. Any other reason
+/// is an error.
 fn handle_rejection(status: &Status) -> Result<Route, String> {
     let failure = Failure::from(status);
     match &*failure.reason {
@@ -169,7 +170,7 @@ fn handle_rejection(status: &Status) -> Result<Route, String> {
 /// Returns whether a port requires TLS, by sending it a plaintext HTTP request.
 async fn requires_tls(uri: &str, config: &Config) -> bool {
     let Ok(uri) = uri.parse::<Uri>() else { return false };
-    // The check applies only to real TCP connections of a client that doesn't use TLS.
+    // Probe the port only if the client has TLS turned off, and uses real TCP connections.
     let (Some(host), Some(port), None) = (uri.host(), uri.port_u16(), &config.client_tls) else {
         return false;
     };

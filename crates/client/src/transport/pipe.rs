@@ -123,8 +123,8 @@ impl Pipe {
             Ok(Err(_)) => Err(CallError::ConnectionLost("the runtime is shutting down".into())),
             Err(_) => match guard.cancel() {
                 Some(sent) => Err(CallError::TimedOut { sent }),
-                // The slot is already gone, so the response arrived at the same time as the
-                // timeout.
+                // The operation can no longer be cancelled, which means that its response arrived
+                // just as the timeout fired.
                 None => receiver.try_recv().unwrap_or(Err(CallError::TimedOut { sent: true })),
             },
         }

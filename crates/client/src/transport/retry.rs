@@ -47,7 +47,8 @@ pub(crate) enum RetryPolicy {
 
 /// The maximum number of leader redirects that one operation follows.
 pub(crate) const REDIRECTS_MAX: u32 = 3;
-/// The minimum time that must remain for a retry after the cluster has returned an error.
+/// After the cluster has returned an error, the client retries only if at least this much time
+/// remains until the call's deadline.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(50);
 
 /// The action to take after a failed attempt.
@@ -168,7 +169,8 @@ impl<'a> RetryState<'a> {
             CallError::Full { max } if !self.outcome_unknown => {
                 RetryAction::Stop(Error::TooManyOutstanding { max })
             }
-            // `TooManyOutstanding` would imply no effect, but an earlier attempt may have had one.
+            // Retry instead of failing with `TooManyOutstanding`. That error tells the caller that
+            // the call had no effect, but an earlier attempt may have taken effect.
             CallError::Full { .. } => self.schedule_retry(None, message, now),
             CallError::Malformed(what) => RetryAction::Stop(Error::Protocol { what }),
             CallError::Failed(failure) => return self.evaluate_failure(failure, now),
@@ -190,15 +192,16 @@ impl<'a> RetryState<'a> {
             self.mark_outcome_unknown();
         }
 
-        // A rate-limited call is retried only to learn the outcome of an earlier attempt.
+        // A rate-limited call is normally not retried. The exception is when an earlier attempt may
+        // have taken effect, because only a retry can reveal that attempt's outcome.
         let is_rate_limited = failure.reason == reason::RATE_LIMITED;
         if is_transient || is_overloaded || (is_rate_limited && self.outcome_unknown) {
             let leader = failure.metadata.remove(LEADER).filter(|_| is_transient);
             let fail_over = failure.reason != reason::NOT_LEADER;
 
             let message = failure.message.into_owned();
-            // If this attempt merely ran out of time before it was executed, keep the earlier error
-            // message, which is more informative.
+            // If this attempt only timed out before it was executed, keep the error message of the
+            // previous attempt, which is more informative.
             let timed_out = failure.not_executed && failure.code == Code::DeadlineExceeded;
             if !timed_out || self.last_server_error.is_none() {
                 self.last_server_error = Some(message.clone());
@@ -206,7 +209,8 @@ impl<'a> RetryState<'a> {
 
             let next = self.schedule_retry(failure.retry_after, message, now);
             let redirect = leader.and_then(|address| self.redirect(address, fail_over, &next, now));
-            // Fail over only for transient errors, because limits are the same on all nodes.
+            // Switch to another node only after a transient error. If the call has hit a limit,
+            // switching wouldn't help, because all nodes have the same limits.
             return RetryDecision { redirect, next, fail_over: is_transient };
         }
 
@@ -308,8 +312,8 @@ impl<'a> RetryState<'a> {
         let message = failure.message.into_owned();
         let code = failure.code;
         match code {
-            // The specific errors below imply that the call had no effect. An earlier attempt may
-            // have had one, so fall through to `Error::Failed`.
+            // An earlier attempt may have taken effect, so report the general `Error::Failed`. The
+            // specific errors below would tell the caller that the call had no effect.
             _ if self.outcome_unknown => {}
             Code::InvalidArgument if !failure.violations.is_empty() => {
                 return Error::InvalidArgument { violations: failure.violations };

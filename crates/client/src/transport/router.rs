@@ -32,7 +32,7 @@ use crate::error::Error;
 
 /// The interval at which the discovery task re-evaluates the current node.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum interval between refreshes of the member list, unless the leader is preferred.
+/// The maximum interval between refreshes of the member list, for a client without `prefer_leader`.
 const MEMBER_REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The minimum interval between failover warnings for the same node.
 const FAILOVER_LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -72,8 +72,8 @@ impl Router {
     /// # Errors
     /// Returns the connection errors of all endpoints.
     pub async fn connect(mut config: Config) -> Result<Arc<Self>, String> {
-        // Other clients may share this configuration's cached cluster id, so start with a separate
-        // cache.
+        // Other clients may have been created from clones of this configuration, which share one
+        // cached cluster id. Give this client its own cache.
         config.cluster = Arc::default();
         let next = entropy::random_below(&*config.entropy, config.endpoints.len() as u64) as usize;
         let router = Arc::new(Self {
@@ -216,7 +216,8 @@ impl Router {
     /// as a last resort, and doesn't become current.
     async fn switch(&self) -> Result<Arc<Node>, String> {
         let mut pool = self.pool.lock().await;
-        // The task that held the lock before may have switched already.
+        // While this task waited for the connection pool's lock, another task may already have
+        // switched to a working node.
         if let Some(node) = self.usable_current() {
             return Ok(node);
         }
@@ -260,7 +261,8 @@ impl Router {
     /// Returns `None` if it is unreachable or not allowed.
     async fn open_leader(&self, leader: &Arc<str>) -> Option<Arc<Node>> {
         let mut pool = self.pool.lock().await;
-        // The task that held the lock before may have found the leader unreachable.
+        // Check the hint again. While this task waited for the connection pool's lock, another task
+        // may have found the leader unreachable.
         if self.hints.check_hint(leader, Instant::now()) != HintDecision::Follow {
             return None;
         }
@@ -338,7 +340,8 @@ impl Router {
     /// leader.
     async fn refresh_members(&self) {
         let connect_deadline = || Instant::now() + self.config.connect_timeout;
-        // A node that waits for its cluster knows no members.
+        // Skip a node that rejects operations. It may not have joined its cluster yet, and would
+        // then report no members.
         let Some(node) =
             self.node(connect_deadline()).await.ok().filter(|node| !node.rejects_operations())
         else {

@@ -19,11 +19,12 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::table::{Row, Table};
 
-/// The table is rebuilt without its expired entries once their number reaches the total divided by
-/// this number.
+/// The table is rebuilt without its expired entries once they make up `1 / PRUNE_THRESHOLD_DIVISOR`
+/// of all entries.
 const PRUNE_THRESHOLD_DIVISOR: usize = 8;
 
-/// The multiplier that makes a key depend on the order of its ids. It is odd, so no bits are lost.
+/// The multiplier for combining several ids into one hash, so that their order affects the result.
+/// It is odd, so the multiplication loses no bits.
 const HASH_MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// The type of a revocation. It is part of the hash key, so that different types with equal ids
@@ -39,8 +40,8 @@ enum RevocationKind {
     ClientSuspended = 6,
     TenantSuspended = 7,
     Reauthentication = 8,
-    /// The base value for cutoffs. A bit mask is added, which has one bit each for subject, client,
-    /// device and session, set if the cutoff has that id.
+    /// A cutoff. Each combination of ids has its own kind number: 16 plus a bit mask that shows
+    /// which of subject, client, device and session the cutoff specifies.
     Cutoff = 16,
 }
 
@@ -48,11 +49,11 @@ enum RevocationKind {
 pub(super) struct RevocationIndex {
     seed: u64,
     table: Table,
-    /// A bit set of the id combinations that cutoffs have used so far. Checks skip all other
-    /// combinations.
+    /// The combinations of subject, client, device and session that have occurred in cutoffs, with
+    /// one bit per combination. A token check looks up only these combinations.
     used_cutoff_masks: AtomicU16,
-    /// A bit set of the suspension and reauthentication kinds that have occurred so far. Checks
-    /// skip all other such kinds.
+    /// The kinds of suspensions and forced reauthentications that have occurred so far, with one
+    /// bit per kind. A token check skips the lookup for a kind that has never occurred.
     used_rare_kinds: AtomicU16,
     /// The exempted families and sessions of each cutoff, by the cutoff's hash key. Most cutoffs
     /// have no exceptions.
@@ -64,8 +65,8 @@ pub(super) struct RevocationIndex {
     /// Both are [`NO_HORIZON`] until the first heartbeat response.
     horizon_unix_ms: AtomicU64,
     horizon_position: AtomicU64,
-    /// The time at which the cluster was formed. The position claim of an older token refers to
-    /// another cluster.
+    /// The time at which the cluster was formed. If a token was issued before this time, its
+    /// position claim comes from another cluster, and has no meaning in this cluster.
     formed_unix_ms: AtomicU64,
 }
 
@@ -215,7 +216,8 @@ impl RevocationIndex {
                         session.as_ref().map(|id| id.as_str()),
                     ];
 
-                    // The mask has one bit for each id that the cutoff specifies.
+                    // Compute a bit mask that shows which of subject, client, device and session
+                    // the cutoff specifies.
                     let bits =
                         names.iter().enumerate().map(|(bit, n)| u8::from(n.is_some()) << bit);
                     let mask: u8 = bits.sum();
@@ -249,9 +251,9 @@ impl RevocationIndex {
                 _ => continue,
             };
 
-            // A suspension lasts until it is lifted, so its row never expires. A suspended family
-            // is the exception: it gets no new access tokens, and its existing ones expire by
-            // `entry.until`.
+            // A suspension lasts until it is lifted, so its row normally never expires. The row for
+            // a suspended family can expire at `entry.until`, because the family gets no new access
+            // tokens, and its existing access tokens have expired by then.
             let is_indefinite = match change {
                 Change::Suspended { what } => !matches!(what, Suspendable::Family(_)),
                 _ => false,
@@ -300,7 +302,8 @@ impl RevocationIndex {
     /// order.
     fn key(&self, kind: u8, names: &[Option<&str>]) -> u128 {
         let mut seed = self.seed ^ (u64::from(kind) << 32);
-        // Start from the kind, so that different kinds get different keys even if there are no ids.
+        // Seed the hash with the revocation's kind, so that different kinds get different hashes
+        // even if they have no ids.
         let mut key = u128::from(kind).wrapping_mul(HASH_MULTIPLIER);
         for name in names {
             seed = seed.wrapping_add(1);
@@ -430,7 +433,8 @@ mod tests {
         let marks =
             RevocationIndex::from_snapshot(7, &(1..=100).map(session_end).collect::<Vec<_>>());
 
-        // Only session 1 of 100 has expired, which is too few for a rebuild.
+        // Only one of the 100 session revocations has expired, which is too few to rebuild the
+        // table.
         assert!(marks.prune(UnixMs(15_000)).is_none());
         assert_eq!(["1", "2"].map(|name| marks.session(name).unwrap().is_some()), [false, true]);
     }

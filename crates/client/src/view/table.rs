@@ -153,7 +153,7 @@ impl Table {
         table
     }
 
-    /// Returns the rows that were not replaced.
+    /// Returns the current row of each key. Skips the old rows that updates have left behind.
     pub(super) fn rows(&self) -> impl Iterator<Item = Row> {
         let slots = self.tags.iter().enumerate().flat_map(|(group, tags)| {
             let tags = tags.load(Ordering::Acquire).to_le_bytes();
@@ -198,7 +198,8 @@ impl Table {
             self.tag(slot, REPLACED);
         }
 
-        // The difference is -1, 0 or 1. Adding the wrapped -1 decrements the counter.
+        // The number of revocations in force changes by -1, 0 or 1. The counter is unsigned, so -1
+        // is represented by wrapping.
         let delta = u64::from(row.cause.is_some()).wrapping_sub(u64::from(was_in_force));
         self.len.fetch_add(delta, Ordering::Relaxed);
     }

@@ -122,7 +122,8 @@ impl Viewer {
             WatcherAction::Reconnect => {
                 self.node = usize::from(random_byte) % NODES;
                 self.partial = None;
-                // A new stream starts with a read barrier, so the node catches up.
+                // A real node applies all committed entries before it starts a watch stream, so do
+                // that here, too.
                 nodes[self.node].apply(&history.committed, usize::MAX);
                 let clock = nodes[self.node].machine.meta().clock;
                 if !self.cursor.is_some_and(|(_, at)| feed::reaches_back_to(at, clock)) {
@@ -272,7 +273,8 @@ fn mask_claims(claims: &AccessClaims, mask: u8) -> AccessClaims {
         session: keep(&claims.session, mask, 4),
         family: keep(&claims.family, mask, 5),
         position: keep(&claims.position, mask, 6),
-        // Keep `issued_at` if the position is dropped. Tokens with neither are not tested here.
+        // If `mask` removes the position claim, always keep `issued_at`. This test doesn't cover
+        // tokens that lack both claims.
         issued_at: keep(&claims.issued_at, mask, 7).or(claims.issued_at.filter(|_| mask & 64 == 0)),
     }
 }
@@ -356,8 +358,8 @@ proptest! {
                 // The cluster found a revocation through the row of the family or session.
                 let by_roots = matches!(basis(cluster), Some(Basis::Family | Basis::Session))
                     && matches!(basis(view), None | Some(Basis::IssuedAt));
-                // Without a position, the view must compare `iat`, and may deny a token that is
-                // active.
+                // If a token has no position claim, the view compares its less precise `iat` claim
+                // with the times of revocations. The view may then deny a token that is active.
                 let by_seconds = claims.position.is_none()
                     && cluster == Access::Active
                     && basis(view) == Some(Basis::IssuedAt);

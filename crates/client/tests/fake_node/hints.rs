@@ -108,7 +108,8 @@ async fn leader_at_connection_limit_is_skipped_but_serves_admin_calls() {
     assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
     assert_eq!((follower.operations().len(), leader.operations().len()), (2, 0));
 
-    // The connection limit applies only to pipeline streams.
+    // The leader still serves admin calls, because its connection limit applies only to pipeline
+    // streams.
     leader.client().await.admin().status(CALL_TIMEOUT).await.unwrap();
 }
 
@@ -201,7 +202,8 @@ async fn healthy_node_is_reached_despite_circular_hints() {
     assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
 
     let request_count = nodes[0].operations().len() + nodes[1].operations().len();
-    // One attempt and three redirects, plus at most one attempt per node from round-robin.
+    // The two redirecting nodes get the first attempt and three redirected attempts. Each may get
+    // one more attempt when the client then tries all endpoints in order.
     assert!((4..=6).contains(&request_count), "{request_count}");
 }
 

@@ -200,7 +200,8 @@ async fn drop_releases_lease_but_into_name_does_not() {
     let operations = node.operations();
     assert!(matches!(operations[2].request, Some(Request::Release(_))), "{operations:?}");
 
-    // An explicit release adds one acquisition and one release.
+    // Acquire another lease and release it explicitly. The node must receive exactly two more
+    // requests.
     assert!(
         acquire_lease(&node, Duration::from_secs(60)).await.release(CALL_TIMEOUT).await.unwrap()
     );

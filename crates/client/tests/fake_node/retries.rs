@@ -115,8 +115,8 @@ async fn repeatable_handle_reuses_request_id_until_stale() {
         logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
     }
 
-    // Each handle sends the same random values in both rounds, but the two handles have different
-    // request ids.
+    // `login` and `logout` must each send the same random values both times, but their request ids
+    // must differ from each other.
     let random_fields = |operation: v1::Operation| match operation.request {
         Some(Request::CreateFamily(create)) => {
             vec![create.request.unwrap().id, create.family_id, create.secret_digest]
@@ -128,7 +128,7 @@ async fn repeatable_handle_reuses_request_id_until_stale() {
     assert_eq!(sent[..2], sent[2..]);
     assert_ne!(sent[0][0], sent[1][0]);
 
-    // After ten minutes, the handle refuses to reuse its request id.
+    // After ten minutes, the value that `repeatable()` returned refuses to reuse its request id.
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(601)).await;
     let error = logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
@@ -195,7 +195,8 @@ async fn reads_and_revocations_are_retried() {
 
 #[tokio::test]
 async fn a_logout_of_all_users_at_an_older_node_asks_for_an_upgrade() {
-    // An older node doesn't know the field for all users, so it sees a request without criteria.
+    // Imitate an older node. It ignores the request field that selects all users, and so rejects
+    // the request for having no criteria.
     let node = FakeNode::start(|_| {
         Action::Fail(jeton_wire::Violation::new("whole_tenant", "is false: set it").into())
     })

@@ -154,7 +154,7 @@ async fn a_view_ages_while_the_machine_is_suspended() {
     view.fresh(Position(0), Duration::from_secs(30)).await.unwrap();
     assert_eq!(view.check(&Claims::default()), Verdict::Active);
 
-    // Simulate a suspension of one minute, during which no heartbeat arrives.
+    // Simulate that the host sleeps for one minute, during which no heartbeat response arrives.
     SUSPENDED_SECS.store(60, Ordering::Relaxed);
     assert_eq!(view.check(&Claims::default()), Verdict::Stale(Some(Duration::from_secs(60))));
 }

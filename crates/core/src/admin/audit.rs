@@ -38,19 +38,20 @@ pub fn line_mac(key: &KeyMaterial, line: &[u8; 32]) -> Mac {
 /// The stored state of an audit log's MAC chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
-    /// The node that writes the chain.
+    /// The node that writes this audit log.
     pub node: u64,
-    /// The chain's HMAC key.
+    /// The HMAC key that authenticates the lines of this audit log.
     pub key: KeyMaterial,
-    /// The sequence number of the last line reported to the cluster, starting at 1.
+    /// The sequence number of the last audit line that the node has reported to the cluster. Lines
+    /// are numbered from 1.
     pub sequence: u64,
-    /// The MAC of the last reported line.
+    /// The MAC of the last audit line that the node has reported to the cluster.
     pub code: Mac,
-    /// When the cluster received the last report.
+    /// When the node last reported the progress of this audit log to the cluster.
     pub at: UnixMs,
 }
 
-/// Returns all chains, in the order of their ids.
+/// Returns the stored state of every audit log's MAC chain, sorted by chain id.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -66,8 +67,8 @@ pub fn chain(tables: &dyn ReadTables, id: ChainId) -> Result<Option<Chain>, Tabl
     read_row(tables, &keys::audit_chain(id))
 }
 
-/// Stores the last line that a node has reported for its audit log. The first report creates the
-/// chain.
+/// Stores the last line that a node has reported for its audit log. The node's first report creates
+/// the log's row.
 pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> Outcome {
     if ctx.level < Level::OF_AUDIT {
         let problem = "not every member keeps audit logs yet: upgrade all of them first";

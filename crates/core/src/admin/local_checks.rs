@@ -21,7 +21,8 @@ use crate::tables::{ReadTables, TablesError};
 
 pub use ends::invalidation_position;
 
-/// Selects the checks that nodes serve from their local state.
+/// The cluster-wide setting that decides which tokens and sessions a node may check against its
+/// local state alone.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LocalCheckSetting {
     /// Whether local checks are enabled.

@@ -7,8 +7,8 @@
 //! `#[serde(rename)]`. If you rename a variant or field that is listed here, pin its old name in
 //! the same way.
 
-/// The variants of an enum that have two tags: the normal one, and an alternate that is used if a
-/// newer field is set.
+/// The variants of an enum that can be encoded with either of two tags. The alternate tag replaces
+/// the normal tag if the value sets a field that a newer release has added.
 pub(super) struct AlternateTags {
     first_tag: u32,
     variants: &'static [&'static str],
@@ -31,7 +31,8 @@ impl AlternateTags {
         self.variants.len() as u32
     }
 
-    /// Returns the normal tag of the variant at `index`, skipping the range of alternate tags.
+    /// Returns the normal tag with which the enum variant at `index` is encoded. The numbering
+    /// skips the values that are reserved for alternate tags.
     pub(super) fn tag(&self, index: u32) -> u32 {
         if index < self.first_tag { index } else { index + self.len() }
     }

@@ -18,8 +18,10 @@ pub(super) trait Output: Default {
     /// Appends the bytes of `other`, from the offset `start` to its end.
     fn append(&mut self, other: &Self, start: Self::Offset);
 
-    /// Overwrites the byte at `offset`. At least one later byte must be nonzero, because
-    /// [`ByteCounter`] ignores this call, and must still know that the output is not all zeros.
+    /// Overwrites the byte at `offset`.
+    ///
+    /// Call this only if a nonzero byte follows `offset`. [`ByteCounter`] ignores the call, so
+    /// without such a byte it could wrongly report that the output is all zeros.
     fn replace(&mut self, offset: Self::Offset, byte: u8);
 
     /// Removes all bytes from `offset` on.

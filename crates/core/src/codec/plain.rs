@@ -38,7 +38,8 @@ pub struct PlainError {
     remaining: usize,
 }
 
-/// The previous timestamp and position, from which the compact variant computes deltas.
+/// The most recently encoded timestamp and position. The compact encoding stores the next values as
+/// differences from these.
 #[derive(Clone, Copy, Default)]
 struct DeltaBase {
     instant: u64,
@@ -123,7 +124,8 @@ fn write_bytes(bytes: &[u8], to: &mut Writer) {
     to.bytes.extend_from_slice(bytes);
 }
 
-/// A value with a plain layout.
+/// A value that can be encoded and decoded without serde, in the plain layout that this module
+/// defines.
 pub(crate) trait Plain: Sized {
     fn write(&self, to: &mut Writer);
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError>;
@@ -187,7 +189,8 @@ impl Plain for u64 {
     }
 }
 
-/// Implements [`Plain`] for numbers that the compact variant stores as deltas.
+/// Implements [`Plain`] for timestamps and positions. The compact encoding stores each as its
+/// difference from the previous value.
 macro_rules! impl_delta_encoded {
     ($($name:ident from $last:ident),*) => {$(
         impl Plain for $name {

@@ -81,11 +81,13 @@ impl<'de> Reader<'de> {
         let start = self.input;
         let outer_trailer = self.trailer.take();
 
-        // The first pass only finds the trailer.
+        // Decode the value once and discard it, only to find where its trailer of added fields
+        // begins.
         T::deserialize(&mut *self)?;
         self.trailer = Some(std::mem::replace(&mut self.input, start));
 
-        // The second pass reads the added fields from the trailer. The input continues after it.
+        // Decode the value again, this time with the added fields from the trailer. Then continue
+        // with the input that follows the trailer.
         let value = T::deserialize(&mut *self)?;
         self.input = std::mem::replace(&mut self.trailer, outer_trailer).unwrap_or_default();
         Ok(value)
@@ -260,7 +262,7 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
     }
 }
 
-/// Decodes the fields of a structure in any form.
+/// Decodes the fields of a structure, in any version of the encoding.
 struct Fields<'a, 'de> {
     reader: &'a mut Reader<'de>,
     structure: &'static str,
@@ -283,7 +285,8 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
         let Some(name) = self.names.get(index) else { return Ok(None) };
         self.next_index += 1;
 
-        // Original fields, and all fields that form 3 has stored, come from the main input.
+        // Read the field in place if the structure has always had it, or if the encoding with field
+        // counts (form 3) has stored it.
         let added_field = self.added_fields.iter().find(|(field, _)| field == name);
         let added_field = added_field.filter(|_| !reader.has_field_counts);
         if added_field.is_none() && index < self.count {
@@ -304,8 +307,8 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
             return Ok(Some(value));
         }
 
-        // Any other field comes from the trailer if it is stored there, and otherwise gets its
-        // default value.
+        // This field was added by a newer release, and is not stored in place. Read it from the
+        // trailer after the value if it is there, and otherwise use its default value.
         let trailer = reader.trailer.take();
         let trailer_input = trailer
             .filter(|_| added_field.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX));

@@ -9,7 +9,8 @@
 
 use crate::command::level::Level;
 
-/// Forms 1 and 2 can encode the fields that were added up to this level. Newer fields need form 3.
+/// The highest level whose added fields fit the legacy encodings (forms 1 and 2). Fields of a
+/// higher level need form 3.
 pub(super) const LEGACY_FORM_LEVEL_MAX: Level = Level::OF_SIGNALS;
 
 macro_rules! since {

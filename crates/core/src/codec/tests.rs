@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::*;
 
-/// The structure in the first release.
+/// The test structure, as the first release would have defined it.
 mod first {
     use super::*;
 
@@ -28,7 +28,7 @@ mod first {
     }
 }
 
-/// The structure in this release.
+/// The test structure, with the fields that newer releases have added.
 mod now {
     use super::*;
 
@@ -155,7 +155,7 @@ fn truncated_or_corrupt_input_never_panics() {
         for len in 0..bytes.len() {
             assert!(read::<now::Outer>(&bytes[..len]).is_err(), "{len} of {bytes:?}");
 
-            // Corrupt input may still decode, so the result is ignored.
+            // Check only that decoding doesn't panic. Corrupt input may happen to be a valid value.
             for corrupt_byte in [0, 1, 2, 3, 127, 250, 251, 252, 253, 255] {
                 let mut corrupted = bytes.clone();
                 corrupted[len] = corrupt_byte;

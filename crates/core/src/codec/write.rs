@@ -16,13 +16,14 @@ pub(super) struct EncodedValue<O> {
     pub(super) level: Level,
 }
 
-/// Encodes `value` in the lowest form that can represent it. The output begins with `header_len`
-/// zero bytes, which the caller can fill in.
+/// Encodes `value` in the oldest version of the encoding (form) that can represent it. The output
+/// begins with `header_len` zero bytes, which the caller can fill in.
 pub(super) fn write<O: Output>(
     value: &(impl Serialize + ?Sized),
     header_len: usize,
 ) -> EncodedValue<O> {
-    // Try the legacy forms first. If a field doesn't fit them, start again with field counts.
+    // Try the legacy encodings (forms 1 and 2) first. If they can't represent a field, encode the
+    // value again in form 3, which stores field counts.
     let mut writer = Writer::<O>::new(header_len, false);
     let mut result = value.serialize(&mut writer);
     if let Err(FormError::NeedsCountedForm) = result {
@@ -181,8 +182,9 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
             return value.serialize(self);
         };
 
-        // This variant has a trailer of its own. If any field in the trailer is set, append the
-        // trailer, and signal that with the alternate tag.
+        // Collect this variant's added fields in a separate buffer, the trailer. If any of them is
+        // set, append the trailer to the variant, and use the variant's alternate tag so that the
+        // decoder expects it.
         let outer_trailer = std::mem::take(&mut self.trailer);
         value.serialize(&mut *self)?;
         let trailer = std::mem::replace(&mut self.trailer, outer_trailer);
@@ -271,8 +273,8 @@ struct Fields<'a, O: Output> {
     /// In form 3, the offset of the byte that holds the field count.
     count_offset: O::Offset,
     field_count: u8,
-    /// The offset after the last field that has a non-default value. Form 3 drops the fields after
-    /// it.
+    /// The output offset just after the last field that has a non-default value. The encoding with
+    /// field counts (form 3) truncates the structure here.
     end: O::Offset,
 }
 
@@ -283,7 +285,8 @@ impl<O: Output> Fields<'_, O> {
         value.serialize(&mut *writer)?;
         self.field_count += 1;
 
-        // In forms 1 and 2, an original field stays where it was written.
+        // The legacy encodings (forms 1 and 2) move only those fields to the end that newer
+        // releases have added. All other fields stay in place.
         let added_field = self.added_fields.iter().find(|(field, _)| *field == name);
         if added_field.is_none() && !writer.has_field_counts {
             let has_later_field =
@@ -299,7 +302,8 @@ impl<O: Output> Fields<'_, O> {
             writer.level = writer.level.max(*level);
         }
 
-        // In form 3, the field count extends to the last field that is set.
+        // With field counts (form 3), the structure is stored up to its last field that has a
+        // non-default value.
         if writer.has_field_counts {
             if is_set {
                 writer.bytes.replace(self.count_offset, self.field_count);
@@ -308,8 +312,9 @@ impl<O: Output> Fields<'_, O> {
             return Ok(());
         }
 
-        // In forms 1 and 2, an added field moves to the trailer. A field that is too new for these
-        // forms is dropped if it has its default value, and requires form 3 otherwise.
+        // The legacy encodings (forms 1 and 2) store an added field in the trailer, after the
+        // original fields. They can't store a field above `LEGACY_FORM_LEVEL_MAX`. Such a field is
+        // omitted if it has its default value. Otherwise the whole value needs form 3.
         if added_field.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX) {
             writer.trailer.append(&writer.bytes, start);
         } else if is_set {

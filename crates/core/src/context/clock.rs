@@ -33,8 +33,8 @@ pub const JUMP_DOUBT_PERIOD: DurationMs = DurationMs::from_secs(10 * 60);
 /// entries far more often.
 const JUMP_THRESHOLD: DurationMs = DurationMs::from_secs(60);
 
-/// The additional time after [`JUMP_DOUBT_PERIOD`] in which a jump can be undone safely, that is,
-/// without making an ended token valid again.
+/// How long after the end of [`JUMP_DOUBT_PERIOD`] a clock jump can still be undone without making
+/// an ended token valid again.
 pub(crate) const LATE_CORRECTION_WINDOW: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// The last jump of the clock.
@@ -71,7 +71,8 @@ impl Jump {
         self.from.plus(now.since(self.to))
     }
 
-    /// Returns the size of the jump, or zero for the initial clock of a new state.
+    /// Returns how far the clock jumped. Returns zero if this value only records the initial time
+    /// of a new cluster.
     #[must_use]
     pub fn span(&self) -> DurationMs {
         if self.from == UnixMs(0) { DurationMs(0) } else { self.to.since(self.from) }
@@ -84,19 +85,20 @@ impl Jump {
         self.span() > DurationMs(0) && now < self.doubted_until
     }
 
-    /// Returns until when a reply that was created at `at` must stay cached, or `None` if the reply
-    /// is newer than this jump and any smaller jump after it.
+    /// Returns the time until which a reply that was created at `at` must stay cached because of
+    /// this clock jump. Returns `None` if the reply was created after the jump, and after any
+    /// smaller jumps that followed.
     ///
     /// Callers measure a request's age with their own clocks, so they may still retry after the
-    /// jump. The retry window therefore starts again at the jump.
+    /// cluster's clock has jumped. The retry window therefore starts again at the jump.
     pub(crate) fn reply_retention_deadline(&self, at: UnixMs) -> Option<UnixMs> {
         let jumped_to = self.doubted_until.minus(JUMP_DOUBT_PERIOD);
         (at < jumped_to).then(|| jumped_to.plus(limits::REQUEST_TTL).plus(limits::REQUEST_TTL))
     }
 }
 
-/// Returns a lower bound for the real time. During the doubt period of a clock jump, this is the
-/// time without the jump. Otherwise it is `now`.
+/// Returns a lower bound for the real time. This is normally `now`. For [`JUMP_DOUBT_PERIOD`] after
+/// a clock jump, it is the time that the clock would show without the jump.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -105,8 +107,9 @@ pub fn certain_time(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, Tabl
     Ok(jump.map_or(now, |jump| jump.time_without_jump(now)))
 }
 
-/// Returns the time that the clock would show without a jump that is still in its doubt period.
-/// Returns `None` if there is no such jump, or below [`Level::OF_DOUBTED_JUMPS`].
+/// If the clock has jumped within the last [`JUMP_DOUBT_PERIOD`], returns the time that it would
+/// show without that jump. Returns `None` otherwise, or if the cluster's level is below
+/// [`Level::OF_DOUBTED_JUMPS`].
 pub(crate) fn without_doubted_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -131,16 +134,16 @@ pub(crate) fn without_recent_jump(
     Ok(jump.map(|jump| jump.time_without_jump(now)))
 }
 
-/// Returns whether the sweep must keep this row while a recent clock jump may still be undone.
-/// Without the row, a revoked token or a used one-time proof would be accepted after the
-/// correction.
+/// Returns whether the sweep must keep this row for as long as a recent clock jump may still be
+/// undone. If the row were removed and the clock then set back, a revoked token or a used one-time
+/// proof would be accepted again.
 pub(crate) fn must_outlast_jump(level: Level, key: &[u8]) -> bool {
     level >= Level::OF_LATE_CLOCK_CORRECTION
         && matches!(key[0], kind::DENIED | kind::SEEN | kind::FEED)
 }
 
-/// Returns whether a denial that expires at `end` still applies. A clock jump that is in its doubt
-/// period is ignored, so that a faulty clock can't lift the denial.
+/// Returns whether a denylist entry that expires at `end` still applies. Ignores a clock jump
+/// within the last [`JUMP_DOUBT_PERIOD`], so that a faulty clock can't expire the entry early.
 pub(crate) fn is_in_force(tables: &dyn ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
     Ok(now < end
         || level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && certain_time(tables, now)? < end)
@@ -167,8 +170,9 @@ pub(crate) fn advance(ctx: &mut Context<'_>, timestamp: UnixMs) -> RowsResult<()
         let doubted_until = ctx.now.plus(JUMP_DOUBT_PERIOD);
         let jump = Jump { from, to: ctx.now, since: ctx.position, doubted_until };
 
-        // If a larger jump is still in its doubt period, keep its record and only extend the
-        // period. That jump can then be undone even after all nodes have restarted again.
+        // Only one clock jump is stored. If a larger jump happened within `JUMP_DOUBT_PERIOD`, keep
+        // the larger jump, and only extend its `doubted_until`. It can then still be undone after a
+        // restart of all nodes has caused a second, smaller jump.
         let larger_jump = Jump::last(ctx.tables)?
             .filter(|last| last.is_doubted(from) && last.span() >= jump.span());
         record_jump(ctx, larger_jump.map_or(jump, |last| Jump { doubted_until, ..last }))?;
@@ -176,9 +180,11 @@ pub(crate) fn advance(ctx: &mut Context<'_>, timestamp: UnixMs) -> RowsResult<()
     Ok(())
 }
 
-/// Starts the tracking of clock jumps. If no tenant is older than the doubt period, records the
-/// cluster's initial time as a jump, so that it can be corrected. Hosts are most likely to have
-/// incorrect clocks when they start for the first time.
+/// Starts the tracking of clock jumps.
+///
+/// In a new cluster, where no tenant is older than [`JUMP_DOUBT_PERIOD`], this also records the
+/// initial time as if it were a jump. The operator can then set the clock back. Hosts are most
+/// likely to have incorrect clocks when they start for the first time.
 pub(crate) fn start_tracking(ctx: &mut Context<'_>) -> RowsResult<()> {
     let tenants: Vec<(_, TenantRow)> =
         read_rows(ctx.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::parse_tenant)?;
@@ -204,7 +210,8 @@ pub(crate) fn record_set_back(ctx: &mut Context<'_>) -> RowsResult<()> {
     )
 }
 
-/// Returns the position at which the clock was set back, if it has not jumped since.
+/// Returns the position of the command that last set the clock back. Returns `None` if there is no
+/// such command, or the clock has jumped again since.
 pub(crate) fn set_back_at(tables: &dyn ReadTables) -> RowsResult<Option<Position>> {
     Ok(read_row(tables, &keys::clock_jump())?.filter(Jump::is_undone).map(|jump| jump.since))
 }

@@ -43,7 +43,8 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// Creates the index entry of a row that is about to be written, if the row is new.
+/// Adds the row with the key `target` to the expiry index, so that the sweep visits it at `due`.
+/// Does nothing if the row already exists, that is, if `old` is set.
 pub(crate) fn schedule_new(
     ctx: &mut Context<'_>,
     target: &[u8],
@@ -89,9 +90,11 @@ pub(crate) fn remove(ctx: &mut Context<'_>, entry: &[u8], value: &Bytes) -> Rows
 pub(crate) enum VisitResult {
     /// Remove the row, which has expired.
     Remove,
-    /// Visit the row again at this time. If there is a new value, write it.
+    /// The sweep keeps the row, and visits it again at the given time. The optional bytes replace
+    /// the row's value.
     Later(UnixMs, Option<Vec<u8>>),
-    /// Dependent rows were removed. Remove the row itself, too, unless `next` is set.
+    /// The visit has removed other rows that depend on the visited row. The sweep removes the
+    /// visited row, too, unless `next` is set.
     Bulk {
         /// Number of removed dependent rows.
         rows: u32,

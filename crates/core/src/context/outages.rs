@@ -18,8 +18,8 @@ use crate::tables::{ReadTables, RowsResult};
 /// The interval at which an idle leader writes an empty entry to show that it is serving.
 pub const IDLE_ENTRY_INTERVAL: DurationMs = DurationMs::from_secs(1);
 
-/// A gap between two entries that exceeds this threshold is an outage. The threshold leaves a
-/// margin for an idle entry that is written late.
+/// If more than this time passes between two log entries, the gap counts as an outage. An idle
+/// leader writes empty entries more often, which leaves a margin in case one of them is late.
 const OUTAGE_THRESHOLD: DurationMs = DurationMs::from_secs(3);
 
 /// How long a node may reject writes after it resumes from a stall.

@@ -35,30 +35,32 @@ use crate::tenant::TenantRows;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Roster {
     members: Vec<(Position, FamilyId)>,
-    /// Whether the roster exceeded its size limit and was emptied. The next creation with a cap
-    /// rebuilds it from the index.
+    /// Whether `members` grew too long and was cleared. The next time that a family is created with
+    /// a cap, the list is rebuilt from the family index.
     given_up: bool,
 }
 
-/// The state of a family in a roster.
+/// Whether a family in a cap's list of families is still active.
 enum MemberState {
     Active(LoadedFamily),
-    /// Expired, but so recently that a waiting request could still rotate it.
+    /// The family has expired, but so recently that a delayed request, which was sent before the
+    /// expiry, could still rotate it.
     RecentlyExpired(LoadedFamily),
-    /// Expired only because of a clock jump. The family stays in the roster, because it becomes
-    /// active again if the jump is undone.
+    /// The family has expired only because the clock jumped. It stays in the cap's list of
+    /// families, because it becomes active again if the clock is set back.
     ExpiredByJump,
     Ended,
 }
 
-/// A roster with the key and old value needed to write it back.
+/// A cap's list of families, with the row key and the old value that are needed to write it back.
 struct LoadedRoster {
     key: Vec<u8>,
     old: Option<Bytes>,
     roster: Roster,
 }
 
-/// The evictions and roster updates that a new family requires, before they are written.
+/// The planned effects of a new family on its cap: the families to evict, and the updated lists of
+/// counted families. Nothing has been written yet.
 #[derive(Default)]
 pub(crate) struct EvictionPlan {
     rosters: Vec<LoadedRoster>,
@@ -66,8 +68,11 @@ pub(crate) struct EvictionPlan {
     recently_expired: Vec<(FamilyId, LoadedFamily)>,
 }
 
-/// Returns the key parts for a cap's scope: the index number of the roster, the index number of the
-/// families, and the names that select the subject or the subject and client.
+/// Returns the parts from which the row keys of a cap with this `scope` are built:
+///
+/// 1. the number of the index that holds the cap's list of families,
+/// 2. the number of the family index from which that list is built,
+/// 3. the subject, followed by the client if the cap is per client.
 fn index_key_parts(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
     let subject = command.subject.as_str();
     let client = command.client.as_str();
@@ -85,7 +90,8 @@ pub(crate) fn plan_evictions(
     command: &CreateFamily,
 ) -> Result<EvictionPlan, Error> {
     let mut plan = EvictionPlan::default();
-    // Both rosters must stay complete, whichever scope the new family's cap has.
+    // Caps keep one list of families per subject, and one per subject and client. Both lists must
+    // include the new family, whichever scope its own cap has.
     for scope in [CapScope::Subject, CapScope::SubjectClient] {
         let cap = command.cap.filter(|cap| cap.scope == scope);
         let (roster_index, index, names) = index_key_parts(command, scope);
@@ -112,8 +118,9 @@ pub(crate) fn plan_evictions(
     Ok(plan)
 }
 
-/// Builds a roster from the families in `index` that have not ended. This is needed when a cap is
-/// first used, and after a roster has overflowed.
+/// Builds a roster, the list of the families that count towards a cap, from the families in `index`
+/// that have not ended. This is needed when a cap is first used, and after its list has grown too
+/// long and was cleared.
 fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     let mut roster = Roster::default();
     let mut scanned = 0;
@@ -179,9 +186,8 @@ fn member_state_at(
     })
 }
 
-/// Makes space for one new family under `cap`. The newest families stay in the roster, and the
-/// families to evict are added to `plan`. Refuses instead if the cap is reached and its policy is
-/// `Deny`.
+/// Makes space for one new family under `cap`, by adding the oldest families to the evictions in
+/// `plan`. If the cap is reached and its policy is `Deny`, refuses the new family instead.
 fn enforce_cap(
     rows: TenantRows<'_>,
     cap: FamilyCap,
@@ -204,7 +210,8 @@ fn enforce_cap(
 
     for entry in std::mem::take(&mut loaded_roster.roster.members).into_iter().rev() {
         match member_state(rows, entry.0, entry.1)? {
-            // The new family takes one of the `max` slots.
+            // Keep at most `max - 1` existing families, because the new family counts towards the
+            // cap, too.
             MemberState::Active(_) if active_count + 1 < max => {
                 active_count += 1;
                 survivors.push(entry);
@@ -243,8 +250,9 @@ fn check_budget(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
     }
 }
 
-/// Removes ended families from the roster until the command's budget is spent. Any that remain are
-/// harmless, because a cap checks each member before counting it.
+/// Removes ended families from the list of a cap's families, until the command's budget is spent.
+/// Stopping early is harmless, because each listed family is checked before it counts towards the
+/// cap.
 fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
     let mut survivors = Vec::new();
     for entry in &roster.members {
@@ -259,8 +267,8 @@ fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
 }
 
 impl EvictionPlan {
-    /// Revokes the evicted families, and adds the new family to the rosters. Returns the ids of the
-    /// evicted families, oldest first.
+    /// Revokes the evicted families, and adds the new family to the lists of families that count
+    /// towards caps. Returns the ids of the evicted families, oldest first.
     pub(crate) fn apply(
         self,
         ctx: &mut Context<'_>,
@@ -288,8 +296,8 @@ fn next_visit(now: UnixMs) -> UnixMs {
     now.plus(limits::ROSTER_SWEEP_INTERVAL)
 }
 
-/// Prunes a roster when the sweep visits it. Has the sweep remove the row if all members have
-/// ended.
+/// Removes ended families from a roster: the list of the families that count towards a cap. Called
+/// by the sweep, which removes the whole roster if no family remains.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], row: &Bytes) -> RowsResult<VisitResult> {
     let mut roster: Roster = decode_row(row)?;
     let Some((id, _)) = keys::split_tenant(key) else { return Ok(VisitResult::Remove) };

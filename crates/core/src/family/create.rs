@@ -48,7 +48,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
 
     let mut row = row::new(ctx, tenant, command, session.as_ref().map(|(_, loaded)| &loaded.row));
     if let Some((_, code)) = &code {
-        // Revocations since the code was created also apply to the family.
+        // Inherit the authorization code's origin, so that a revocation after the code's creation
+        // also revokes the family.
         row.origin = row.origin.min(code.row.origin);
         let authentications = row.authenticated_at.into_iter().chain(code.row.authenticated_at);
         row.authenticated_at = authentications.min();
@@ -168,7 +169,8 @@ fn parent_expiry(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error
     let mut direct_parent_expiry = None;
     for _ in 0..limits::PARENTS_MAX {
         let Some(family) = next else { break };
-        // A parent that does not exist has ended, and so have its children.
+        // If a family in the chain of parents no longer exists, it has ended, and all its
+        // descendants have ended with it.
         let Some(row) = rows.tables.get(&keys::family(rows.id(), family))? else {
             return Ok(direct_parent_expiry.unwrap_or(rows.now));
         };

@@ -31,7 +31,8 @@ pub(super) fn effective_start(
     row: &FamilyRow,
 ) -> RowsResult<UnixMs> {
     let rotated_at = row.head.made_at;
-    // Reading the level is unmetered, so that a command costs the same as in older releases.
+    // Don't charge the read of the level to the command's budget. Older releases don't make this
+    // read, and a command must cost the same on all replicas.
     if !rotated_at.passed(row.grace.time(), rows.now)
         || unmetered(rows.tables, level::in_force)? < Level::OF_INTERRUPTED_GRACE
     {
@@ -41,8 +42,9 @@ pub(super) fn effective_start(
     let mut interruptions = outages::latest(rows.tables)?.periods;
     let mut suspension_periods = suspensions(rows, family, row)?;
 
-    // Ignore periods that end after `rows.now`. After a clock jump, a rotation is also evaluated at
-    // the time without the jump, and that evaluation must not treat the jump as an outage.
+    // Ignore interruptions that end after `rows.now`. This matters after a clock jump, when a
+    // rotation is evaluated a second time with `rows.now` set back by the jump. That second
+    // evaluation must not count the jump as an outage.
     interruptions.retain(|period| rotated_at < period.to && period.to <= rows.now);
     suspension_periods.retain(|period| period.to <= rows.now);
 
@@ -53,9 +55,9 @@ pub(super) fn effective_start(
     Ok(start_after(rotated_at, row.grace.time(), interruptions))
 }
 
-/// Returns how much longer an outage is considered to last for a short grace. Without this
-/// allowance, the grace could expire while a recovering node still rejects writes. The result is
-/// zero for a grace of at least twice [`outages::STALL_RECOVERY_PERIOD`].
+/// Returns the extra time that is added to the end of an outage if the grace is short. Without it,
+/// the grace could expire while a recovering node still rejects writes. Returns zero for a grace of
+/// at least twice [`outages::STALL_RECOVERY_PERIOD`].
 fn recovery_allowance(grace: DurationMs) -> DurationMs {
     let recovery_ms = outages::STALL_RECOVERY_PERIOD.0;
     DurationMs((2 * recovery_ms).saturating_sub(grace.0).min(recovery_ms))
@@ -76,7 +78,8 @@ pub(super) fn erase_old_seal(
     Ok(has_expired)
 }
 
-/// Returns the recent suspensions of the family and all its roots, including its parents.
+/// Returns the recent periods in which the family, one of its roots, or one of its parent families
+/// was suspended.
 fn suspensions(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -132,8 +135,9 @@ fn start_after(
             break;
         }
 
-        // Restart the grace after the interruption. Deduct any uninterrupted time beyond one grace,
-        // which limits the total to two graces.
+        // Restart the grace at the end of the interruption. If the token has already had more than
+        // one grace period of uninterrupted time, shorten the new grace by the excess. The total
+        // then never exceeds two grace periods.
         served_ms += period.from.since(serving_since).0;
         serving_since = period.to;
         start = period.to.minus(DurationMs(served_ms.saturating_sub(grace.0)));

@@ -28,7 +28,8 @@ use crate::tenant::TenantRows;
 const ROW_DIGESTS_MAX: usize = 8;
 
 /// The key suffix of a special [`UnknownTokens`] row, which stores the time of the tenant's last
-/// import to within an hour. No two-byte digest prefix has this value.
+/// import to within an hour. It can't collide with the other rows, whose suffix is the first two
+/// bytes of a digest.
 const LAST_IMPORT_GROUP: u64 = u64::MAX;
 const LAST_IMPORT_UPDATE_INTERVAL: DurationMs = DurationMs::from_secs(60 * 60);
 
@@ -38,7 +39,7 @@ const LAST_IMPORT_UPDATE_INTERVAL: DurationMs = DurationMs::from_secs(60 * 60);
 pub(crate) struct UnknownTokens {
     /// The digests of the tokens, most recently revoked first.
     digests: Vec<SecretDigest>,
-    /// When the newest token was revoked.
+    /// When the most recent revocation in `digests` happened.
     pub(crate) at: UnixMs,
 }
 
@@ -94,8 +95,8 @@ pub(super) fn remember_revoked(
     expiry::put(ctx, key, old.as_ref(), &row, row.ends_at())
 }
 
-/// Returns the revocation that would have ended an imported family if the family had been in this
-/// store since `issued_at`.
+/// Returns a revocation that happened after an imported token was issued (`issued_at`), and that
+/// applies to the token's family.
 pub(super) fn revoked_since(
     rows: TenantRows<'_>,
     family: FamilyId,

@@ -77,8 +77,8 @@ pub(crate) fn remove(
     subject_index::update(ctx, &keys::family(id, family), subject_digest(row).as_slice(), &[])
 }
 
-/// Removes a family from its indexes while its row stays. An erasure must still find the row, so
-/// the index by subject lists it from now on.
+/// Removes an ended family from the regular family indexes, but keeps its row. Adds the family to
+/// the index by subject instead, because an erasure must still be able to find the row.
 pub(crate) fn retire(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -89,8 +89,10 @@ pub(crate) fn retire(
     subject_index::update(ctx, &keys::family(id, family), &[], subject_digest(row).as_slice())
 }
 
-/// Returns the subject digest under which the index by subject must list this family row. Returns
-/// `None` if the family is still in the family indexes (see [`retire`]), or its subject was erased.
+/// Returns the digest of the family's subject, if the index by subject must list this family.
+///
+/// That index lists a family only after [`retire`] has removed it from the regular family indexes.
+/// Returns `None` before then, or if the family's subject was erased.
 pub(crate) fn retired_name(
     tables: &dyn ReadTables,
     key: &[u8],

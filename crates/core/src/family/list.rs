@@ -22,7 +22,8 @@ use super::{FamilyRow, FamilyView};
 
 pub use jeton_types::read::{FamilyCursor, FamilyQuery};
 
-/// Returns the smallest index that contains all matches, or `None` if the query names no root.
+/// Returns the key prefix of the most selective family index that can serve `query`. Returns `None`
+/// if the query specifies no grant, subject, client, device or session.
 fn smallest_index(query: &FamilyQuery, id: &TenantId) -> Option<Vec<u8>> {
     if let Some(grant) = &query.grant {
         return Some(keys::family_index(id, keys::index::GRANT, &[grant.as_str()]));
@@ -51,9 +52,10 @@ pub struct FamilySlice {
     pub next: Option<FamilyCursor>,
 }
 
-/// Returns up to `limit` families that have not ended from the most selective index for `query`,
-/// and whether there may be more. Gives up after about ten times `limit` ended families, or when
-/// the budget is spent.
+/// Returns the ids of up to `limit` families that have not ended, and whether there may be more.
+///
+/// The families come from the most selective index for `query`. The search stops early after
+/// skipping about ten times `limit` ended families, or when the budget is spent.
 pub(crate) fn open_families(
     rows: TenantRows<'_>,
     query: &FamilyQuery,
@@ -162,7 +164,7 @@ mod tests {
     fn query_digest_matches_earlier_releases() {
         let tenant = TenantId::new("shop").unwrap();
         let grant = GrantId::new("grant").unwrap();
-        // The encoding of a length grows at 251 and at 65,536.
+        // Test both sides of 251 and 65,536, where an encoded length starts to need more bytes.
         for length in [0, 250, 251, 65_535, 65_536] {
             let mut query = FamilyQuery {
                 subject: Some(SubjectId::new("alice").unwrap()),

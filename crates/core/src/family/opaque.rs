@@ -37,7 +37,7 @@ use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
-/// The key id of opaque tokens, which have no MAC.
+/// The placeholder that is stored as the MAC key id of opaque tokens, because they have no MAC.
 pub(crate) const NO_KEY: Kid = Kid(0);
 
 /// Maps the digest of an opaque token to its family and generation.
@@ -54,7 +54,8 @@ pub(crate) struct Ancestor {
 }
 
 impl Ancestor {
-    /// Whether this token is the head of `family`, or an alias of the head.
+    /// Returns whether this token belongs to the newest generation of `family`, either as its
+    /// original token or as an alias.
     pub(crate) fn is_head_of(&self, family: FamilyId, row: &FamilyRow) -> bool {
         let head = (family, row.created, row.head.generation);
         (self.family, self.created, self.generation) == head
@@ -100,7 +101,8 @@ pub(crate) fn resolve(
     match *presented {
         Presented::Native(token) => {
             let loaded = super::load(rows, token.family)?;
-            // A family of opaque tokens never issued a native token.
+            // A native token can't belong to a family of opaque tokens, so treat such a token as
+            // unknown.
             let loaded = loaded.filter(|loaded| loaded.row.opaque.is_none());
             Ok(loaded.map(|loaded| (token, loaded)))
         }
@@ -148,9 +150,9 @@ pub(crate) fn start_chain(
     Ok(())
 }
 
-/// Updates the stored digests after a rotation has been applied to `row`. Adds the successor's
-/// digest. Removes the generation that now exceeds `ancestors_max`, and the aliases that are two
-/// generations behind the new head.
+/// Updates the stored digests of opaque tokens after a rotation has been applied to `row`. Adds the
+/// successor's digest. Removes the oldest spent generation if there are now more than
+/// `ancestors_max`, and the aliases that are two generations older than the successor.
 pub(crate) fn record_rotation(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -165,8 +167,8 @@ pub(crate) fn record_rotation(
     let oldest = head.generation.0.checked_sub(u64::from(chain.ancestors_max) + 1);
 
     if obsolete_aliases > 0 {
-        // Keep the token of that generation that was actually rotated. It is now the second entry
-        // in the ring of spent tokens.
+        // Remove the aliases that are now two generations old. Of that generation, keep only the
+        // token that was rotated, which is now the second of the recently spent tokens.
         let retained_digest = row.ring.get(1).map(|spent| spent.digest);
         let generation = Generation(head.generation.0 - 2);
         remove_generation(ctx, id, family, created, generation, retained_digest)?;
@@ -198,8 +200,9 @@ fn remove_generation(
     Ok(())
 }
 
-/// Removes a link from a family to a digest. Also removes the digest's row, unless another family,
-/// or a newer family with the same id, now uses that digest.
+/// Removes the row that maps a family to a token's digest. Also removes the reverse row, from the
+/// digest to the family, unless it now points to another family, or to a newer family with the same
+/// id.
 fn remove_link(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -235,7 +238,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
         }
     }
 
-    // Each token has two rows: its link and its digest.
+    // Each token has two rows to remove: one maps its digest to the family, and one maps the family
+    // to its digest.
     let (from, to) = keys::range(keys::links(&id, family, created));
     let links_max = limits::ANCESTORS_RECLAIMED.min(rows_max as usize / 2).max(1);
     let links = ctx.tables.scan(&from, &to, links_max)?;
@@ -244,7 +248,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
         remove_link(ctx, &id, family, created, link, value)?;
     }
 
-    // After a full batch, more links may remain, so schedule another visit right away.
+    // The batch was full, so the family may have more digests to remove. In that case, schedule
+    // another visit right away.
     let next = (links.len() == links_max).then(|| ctx.now.plus(DurationMs(1)));
     Ok(VisitResult::Bulk { rows, next })
 }

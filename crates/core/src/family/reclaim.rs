@@ -1,4 +1,4 @@
-//! Garbage collection of families: the sweep removes data that no reply can contain any more.
+//! Garbage collection of families: the sweep removes the data that no reply will ever need again.
 
 use bytes::Bytes;
 
@@ -17,7 +17,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     let mut row = FamilyRow::decode(bytes)?;
     let (id, family) = keys::parse_family(key).expect("the sweep passes only family keys");
 
-    // Access tokens may outlive the family. Keep the row for them, but drop the seal.
+    // Keep the family's row for as long as its access tokens may be valid, even if the family has
+    // ended. The sealed refresh token is no longer needed, so remove it.
     if let Some(retained_until) =
         outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?
     {
@@ -63,8 +64,8 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
     let has_ended = row.ends_at() <= now;
 
     if row.head.seal.is_some() {
-        // An outage or a suspension may extend the seal's lifetime. Once its nominal lifetime is
-        // over, check periodically.
+        // Visit the family when its seal normally expires. If the seal still exists after that
+        // time, an outage or a suspension may have extended its lifetime, so visit periodically.
         let nominal_end = row.seal_ends_at(row.head.made_at);
         due = due.min(if now < nominal_end {
             nominal_end
@@ -74,9 +75,10 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
     }
 
     if !has_ended && (row.head.seal.is_none() || row.grace.is_until_used()) {
-        // Check periodically, because the expiry index is not updated when a seal changes. A
-        // rotation may add a seal at any time. And if the grace lasts until the successor is used,
-        // that use makes the seal obsolete.
+        // Visit an active family periodically, to remove a seal that is no longer needed. The exact
+        // time can't be scheduled, because commands don't update the expiry index: a rotation may
+        // add a seal at any time, and with a grace that lasts until the successor is used, that use
+        // makes the seal obsolete.
         due = due.min(now.plus(limits::SEAL_SWEEP_INTERVAL));
     }
 

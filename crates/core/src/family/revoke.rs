@@ -1,4 +1,4 @@
-//! `RevokeFamily`, and `RevokeToken` (RFC 7009): revoke one family.
+//! The commands that revoke one family: `RevokeFamily`, and `RevokeToken` (RFC 7009).
 
 use super::{ChainLocation, LoadedFamily, import, opaque};
 use crate::command::{Presented, RevokeFamily, RevokeToken};
@@ -31,9 +31,12 @@ pub(crate) fn mark_revoked(
     ctx.event(id, Some(family), EventKind::FamilyRevoked { cause });
 }
 
-/// Marks a family as revoked after one of its roots has already ended it, and sends that change to
-/// views. Views can't derive it themselves: they don't track parent families, and an access token
-/// need not name its session or device. Other consumers are not notified a second time.
+/// Marks a family as revoked although it has already ended with one of its roots, and sends the
+/// revocation to views.
+///
+/// A view may not know that the family has ended: it doesn't track parent families, and an access
+/// token need not name its session or device. Other consumers of events are not notified a second
+/// time.
 pub(crate) fn notify_views(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -46,7 +49,8 @@ pub(crate) fn notify_views(
     }
 
     if ended::has_streams(ctx, id)? {
-        // `true` means that clients with back-channel logout have already been notified, too.
+        // Record that receivers already know that this family has ended. `true` extends that to
+        // clients with back-channel logout.
         ended::record_already_ended(ctx, id, true);
     }
 
@@ -126,7 +130,8 @@ pub(crate) fn revoke_token(
     revoke_loaded(ctx, tenant, as_of, family, loaded, revocation)
 }
 
-/// Revokes a family that was read at the time `as_of`: see [`outliving::revocable_rows`].
+/// Revokes a family that the caller has already loaded. `as_of` is the time at which the family's
+/// state is evaluated, which may be in the past: see [`outliving::revocable_rows`].
 fn revoke_loaded(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -144,10 +149,12 @@ fn revoke_loaded(
     Ok(Done::Revoked { already })
 }
 
-/// Returns whether a revocation still has to mark this family. This includes a suspended family,
-/// which could be resumed. It also includes a family that has expired, alone or with its session or
-/// parent: a request that began before the expiry may still use the family, and its access tokens
-/// may outlive it.
+/// Returns whether a revocation still has to mark this family as revoked. Besides active families,
+/// that applies to:
+///
+/// - A suspended family, because it could be resumed.
+/// - An expired family, including one whose session or parent expired. A request that began before
+///   the expiry may still use the family, and its access tokens may outlive it.
 pub(crate) fn needs_revocation(
     rows: TenantRows<'_>,
     level: Level,
@@ -158,8 +165,9 @@ pub(crate) fn needs_revocation(
         Liveness::Gone => false,
         Liveness::Revoked(by) => {
             let has_lasting_revocations = level >= Level::OF_LASTING_REVOCATIONS;
-            // `by` is only the earliest cause. If it is the expiry of a session or parent, check
-            // whether the family was also revoked afterwards.
+            // `by` is only the first event that ended the family. If that event was the expiry of
+            // its session or parent, the family still needs to be revoked, unless a real revocation
+            // has followed.
             has_lasting_revocations
                 && by.is_expiry()
                 && super::find_revocation(rows, family)?.is_none()

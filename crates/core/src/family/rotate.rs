@@ -36,7 +36,7 @@ use crate::request::REPLY_RETENTION;
 use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
-/// A presented token and its request.
+/// A request to rotate a token, together with the time at which the request is evaluated.
 pub(crate) struct Presentation<'a> {
     pub(crate) command: &'a Rotate,
     pub(crate) request: RequestName,
@@ -56,12 +56,14 @@ pub(crate) struct RotationCase {
     pub(crate) loaded: LoadedFamily,
     /// The presented token, resolved to its family and generation.
     pub(crate) token: PresentedToken,
-    /// The existing token with the successor's digest, if any. Only looked up for opaque tokens.
+    /// A stored token that has the same digest as the successor in the request, if there is one.
+    /// This is looked up only for opaque tokens.
     existing_successor: Option<Ancestor>,
-    /// Whether this request has already rotated the token, so long ago that the token has left the
-    /// ring of recently spent tokens.
+    /// Whether the request is a retry of a rotation after which so many others have followed that
+    /// its token is no longer among the recently spent tokens.
     is_late_retry: bool,
-    /// The start of the token's grace, if the token is the head's direct predecessor.
+    /// When the presented token's grace began. This applies only if it is the family's most
+    /// recently spent token.
     grace_start: UnixMs,
 }
 
@@ -78,42 +80,50 @@ impl RotationCase {
         }
     }
 
-    /// Returns whether the presented token is exactly the token that `spent` records. An alias of
-    /// that token has the same generation, but can't open the sealed successor.
+    /// Returns whether the presented token has the digest that `spent` records. Comparing
+    /// generations is not enough: a generation can have several opaque tokens (aliases), and only
+    /// the token that was rotated can open the sealed successor.
     fn matches_spent(&self, spent: &Spent) -> bool {
         spent.digest == self.token.digest
     }
 }
 
-/// The outcome of evaluating a presented token. Row numbers refer to the rotation table.
+/// The outcome of evaluating a presented token by the rotation table in docs/reference/tokens.md.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum RotationDecision {
-    /// Rows 1 to 3: the family is unknown, revoked or expired. Also used for invalid requests.
+    /// The request is invalid, or the family is unknown, revoked or expired (rows 1 to 3 of the
+    /// rotation table).
     Refused(Refusal),
-    /// Row 4: the token belongs to another client.
+    /// The token belongs to another client (row 4 of the rotation table).
     ClientMismatch,
-    /// Row 4: the caller didn't prove possession of the key that the family is bound to.
+    /// The caller didn't prove possession of the key that the family is bound to (row 4 of the
+    /// rotation table).
     BindingMismatch,
-    /// Row 5: the token is authentic, but not part of the stored chain.
+    /// The token's MAC is valid, but the token doesn't match the family's stored tokens (row 5 of
+    /// the rotation table).
     Integrity,
-    /// Row 6: the token is the head, but the family has exceeded its rate limit.
+    /// The token is the family's newest, but the family has exceeded its rate limit (row 6 of the
+    /// rotation table).
     RateLimited { retry_after: DurationMs },
-    /// Row 6: the token is the head, and is rotated.
+    /// The token is the family's newest, and is rotated (row 6 of the rotation table).
     Rotate,
-    /// Rows 7 and 8: repeat the reply of the original rotation, with this seal.
+    /// Repeat the reply of the original rotation, with this sealed successor (rows 7 and 8 of the
+    /// rotation table).
     Replay(Bytes, OriginMatch),
-    /// Row 8: another request rotated the token first. This request's successor becomes an alias of
-    /// that rotation's successor.
+    /// Another request rotated the token first. Accept this request's successor as an alias, so
+    /// that both successors are valid (row 8 of the rotation table).
     Adopt(OriginMatch),
-    /// Row 8, retried: the successor already became an alias at the position `since`.
+    /// The request is a retry, and its successor was already accepted as an alias at the position
+    /// `since` (row 8 of the rotation table).
     Adopted { since: Position, at: UnixMs, origin_match: OriginMatch },
-    /// Rows 7 and 9: the token is spent and gets no successor, but doesn't count as stolen.
+    /// The token is spent and gets no successor, but doesn't count as stolen (rows 7 and 9 of the
+    /// rotation table).
     Superseded { older_than_ring: bool },
-    /// Row 10: a spent token was presented after its grace.
+    /// A spent token was presented after its grace (row 10 of the rotation table).
     Reuse(Reuse),
 }
 
-/// Evaluates the rotation table. The numbered comments refer to its rows.
+/// Decides the outcome of a refresh by the rotation table in docs/reference/tokens.md.
 pub(crate) fn apply_table(
     case: &RotationCase,
     tenant: &Tenant,
@@ -123,13 +133,14 @@ pub(crate) fn apply_table(
     let command = presentation.command;
     let presented_at = presentation.presented_at();
 
-    // Rows 1 to 3: the family is no longer retained, is revoked, or has expired.
+    // Rows 1 to 3 of the rotation table: the family is revoked, has expired, or ended so long ago
+    // that it counts as unknown.
     if let Some(refusal) = case.loaded.liveness(presentation.now, presented_at).refusal() {
         return RotationDecision::Refused(refusal);
     }
 
-    // Row 4: the client or the key binding differs. This must not revoke the family, because anyone
-    // who has seen a token could then log its user out.
+    // Row 4 of the rotation table: the request's client or key binding differs from the family's.
+    // Don't revoke the family, or anyone who has seen a token could log its user out.
     if command.client != row.client {
         return RotationDecision::ClientMismatch;
     }
@@ -137,8 +148,9 @@ pub(crate) fn apply_table(
         return RotationDecision::BindingMismatch;
     }
 
-    // Row 5: the token is authentic, but not in the stored chain. The store was rolled back or
-    // forked, so revoking the family would not help.
+    // Row 5 of the rotation table: the token's MAC is valid, but the token doesn't match the
+    // family's stored tokens. That means that the store was rolled back or forked, so revoking the
+    // family would not help.
     let location = row.locate(&case.token);
     if location == ChainLocation::Foreign {
         return RotationDecision::Integrity;
@@ -150,7 +162,8 @@ pub(crate) fn apply_table(
 
     let ring_entry = match location {
         ChainLocation::Ring(index) => Some((index, &row.ring[index])),
-        // Row 6: the token is the head. A request that exceeds the rate limit changes nothing.
+        // Row 6 of the rotation table: the token is the family's newest. Rotate it, unless the
+        // request exceeds the rate limit, in which case nothing changes.
         ChainLocation::Head => {
             return match check_rate_limit(row.arrival, tenant, presentation.now) {
                 Ok(_) if case.existing_successor.is_some() => {
@@ -164,10 +177,12 @@ pub(crate) fn apply_table(
     };
 
     if let Some((index, spent)) = ring_entry {
-        // Only the head is sealed, so only its direct predecessor (index 0) can be replayed.
+        // A replay returns the sealed successor, and the family stores a seal only for its newest
+        // token. So only the most recently spent token (index 0) can be replayed.
         let seal = row.replayable_seal(case.grace_start, presentation.now).filter(|_| index == 0);
 
-        // Row 7: a retry of the request that spent the token. It is allowed even after the grace.
+        // Row 7 of the rotation table: the request that spent the token is retried. A retry doesn't
+        // count as reuse, even after the grace.
         if is_retry(spent, presentation) {
             return match seal {
                 Some(seal) => {
@@ -177,7 +192,9 @@ pub(crate) fn apply_table(
             };
         }
 
-        // Shortly after the successor's first use, replays stop and an extended grace ends.
+        // Check whether the successor was first used more than `SUCCESSOR_SETTLE_TIME` ago. From
+        // then on, its predecessor can't be replayed, and any extension of the predecessor's grace
+        // is over.
         let is_successor_settled = row
             .head
             .confirmed_at
@@ -194,7 +211,8 @@ pub(crate) fn apply_table(
             return RotationDecision::Rotate;
         }
 
-        // Row 8: another process of the client presented the token. It gets the same successor.
+        // Row 8 of the rotation table: another process of the same client presents the spent token,
+        // and gets the same successor.
         if let Some(seal) = seal
             && within_grace
             && !is_successor_settled
@@ -203,30 +221,36 @@ pub(crate) fn apply_table(
             return decision;
         }
 
-        // Row 9: the token is within its grace, but its successor can't be returned any more.
+        // Row 9 of the rotation table: the token is within its grace, but its successor can't be
+        // returned any more.
         if within_grace {
             return RotationDecision::Superseded { older_than_ring: false };
         }
     } else if case.is_late_retry {
-        // Row 7: a retry whose token has already left the ring of recently spent tokens.
+        // Row 7 of the rotation table: the request is a retry, but so many rotations have followed
+        // that its token is no longer among the recently spent tokens.
         return RotationDecision::Superseded { older_than_ring: false };
     } else if row
         .ring
         .last()
         .is_some_and(|oldest| !oldest.rotated_at.passed(row.grace.time(), presented_at))
     {
-        // Row 9: the family rotates so fast that even the oldest token in the ring is within its
-        // grace. The presented token is older, but may be within its grace, too.
+        // Row 9 of the rotation table: the presented token is older than all spent tokens that the
+        // family stores, so its rotation time is unknown. The oldest stored token is still within
+        // its grace, so the presented token may be, too.
         return RotationDecision::Superseded { older_than_ring: true };
     }
 
-    // Row 10: any other authentic spent token is a reuse.
+    // Row 10 of the rotation table: in all remaining cases, presenting a spent token counts as
+    // reuse.
     RotationDecision::Reuse(classify_reuse(case, tenant, presentation, ring_entry))
 }
 
-/// Decides row 8, where a second request presents a spent token within its grace: either replays
-/// the successor or adopts an alias. Returns `None` if the successor was not sealed for the
-/// presented token.
+/// Decides the case in which a second request presents a spent token within its grace (row 8 of the
+/// rotation table).
+///
+/// Either the request gets the existing successor, or its own successor is accepted as an alias of
+/// the existing successor. Returns `None` if the presented token can't open the sealed successor.
 fn decide_for_sibling(
     case: &RotationCase,
     presentation: &Presentation<'_>,
@@ -290,7 +314,8 @@ fn classify_reuse(
     presentation: &Presentation<'_>,
     ring_entry: Option<(usize, &Spent)>,
 ) -> Reuse {
-    // Reuse revokes nothing in shadow mode, or if the token could be forged with a leaked key.
+    // A reused token doesn't revoke its family in two cases: the tenant is in shadow mode, or the
+    // token's MAC key has leaked, so that the token may be forged.
     let is_exempt = tenant.settings.shadow || tenant.is_compromised(case.token.kid);
     let head = case.loaded.row.head.generation;
     let OriginMatch { same_device, same_ip } = case.origin_match(presentation);
@@ -309,9 +334,9 @@ fn classify_reuse(
     }
 }
 
-/// Applies the rate limit, using the generic cell rate algorithm (ITU-T I.371) in whole
-/// milliseconds. Returns the next arrival time if a rotation is allowed now, or else the retry
-/// delay.
+/// Applies a family's rotation rate limit, using the generic cell rate algorithm (ITU-T I.371) in
+/// whole milliseconds. `arrival` is the limiter's state. Returns the new state if a rotation is
+/// allowed now, and otherwise the delay after which to retry.
 fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<UnixMs, DurationMs> {
     let settings = &tenant.settings;
     // A rate of 0 disables the limit.
@@ -328,8 +353,9 @@ fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<Uni
     }
 }
 
-/// Loads the token's family and decides the rotation, without writing. The returned case is `None`
-/// if the request is invalid or the family doesn't exist.
+/// Loads the token's family and decides the rotation, without writing. Returns the loaded data
+/// together with the decision. The data is `None` if the request is invalid or the family doesn't
+/// exist.
 pub(crate) fn decide(
     rows: TenantRows<'_>,
     presentation: &Presentation<'_>,
@@ -340,8 +366,8 @@ pub(crate) fn decide(
 
     let evaluation = decide_at(rows, presentation)?;
 
-    // If the family has expired only because of a clock jump, undoing the jump would reactivate it.
-    // So also check for reuse at the time without the jump.
+    // If the family has expired only because the clock jumped, setting the clock back would make it
+    // active again. So also check for token reuse as if the clock had not jumped.
     let has_expired = match &evaluation.1 {
         RotationDecision::Refused(Refusal::Expired { .. } | Refusal::NotFound) => true,
         RotationDecision::Refused(Refusal::Revoked(by)) => by.is_expiry(),
@@ -516,8 +542,8 @@ fn apply_decision(
     Ok(())
 }
 
-/// Rotates the head (row 6 of the rotation table): moves the presented token into the ring of spent
-/// tokens, and makes its successor the new head.
+/// Rotates the family's newest token (row 6 of the rotation table). Adds the presented token to the
+/// recently spent tokens, and stores its successor as the newest token.
 fn advance_head(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -571,8 +597,9 @@ fn advance_head(
     Ok(())
 }
 
-/// Stores the request's successor as an alias of the head, because another request has rotated the
-/// token first (row 8 of the rotation table). The alias is spent when the head is rotated.
+/// Stores the request's successor as an alias: a second valid token of the family's newest
+/// generation. This happens if another request has rotated the presented token first (row 8 of the
+/// rotation table). The family's next rotation spends the alias, too.
 fn adopt(
     ctx: &mut Context<'_>,
     id: &TenantId,

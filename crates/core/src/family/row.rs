@@ -41,11 +41,12 @@ use crate::tenant::Tenant;
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct FamilyRow {
     pub(crate) head: Head,
-    /// Predecessors of the head, newest first, at most [`limits::RING_LEN`].
+    /// The most recently spent tokens, newest first. There are at most [`limits::RING_LEN`].
     pub(crate) ring: Vec<Spent>,
     /// When the family expires unless it is rotated first; never after `expires_at`.
     pub(crate) idle_expires_at: UnixMs,
-    /// The rate limiter's theoretical arrival time (GCRA, ITU-T I.371).
+    /// The state of the family's rotation rate limiter: the "theoretical arrival time" of the
+    /// generic cell rate algorithm (GCRA, ITU-T I.371).
     pub(crate) arrival: UnixMs,
     /// The client's last known IP address.
     pub(crate) ip: Option<Arc<str>>,
@@ -93,24 +94,24 @@ pub(crate) struct FamilyRow {
 pub(crate) struct Links {
     /// The grant that the family belongs to.
     pub(crate) grant: Option<GrantId>,
-    /// The family whose token was exchanged for this one.
+    /// The family of the token from which this family was created by a token exchange (RFC 8693).
     pub(crate) parent: Option<FamilyId>,
-    /// The newest entries of the family's [trail](super::trail), which identifies the requests of
-    /// rotations that have left the ring.
+    /// The newest entries of the family's [trail](super::trail). The trail holds hashes of the
+    /// request ids of older rotations, so that late retries are still recognized.
     #[serde(default)]
     pub(crate) trail: Bytes,
 }
 
-/// The settings and counters of a family with opaque tokens, which determine the digests to remove
-/// at each rotation.
+/// The settings and counters of a family of opaque tokens. Each rotation uses them to decide which
+/// old token digests to remove.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Chain {
     /// The number of spent generations whose digests are kept. It is copied from the tenant's
     /// settings when the family is created.
     pub(crate) ancestors_max: u32,
-    /// Number of aliases of the head.
+    /// The number of aliases (additional valid tokens) in the newest generation.
     pub(crate) aliases: u16,
-    /// Number of aliases of the head's predecessor.
+    /// The number of aliases (additional tokens) in the most recently spent generation.
     pub(crate) spent_aliases: u16,
 }
 
@@ -132,10 +133,11 @@ pub(crate) struct Head {
     pub(crate) seal: Option<Bytes>,
 }
 
-/// A predecessor of the head.
+/// A recently spent token of a family.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Spent {
-    /// Digest of the token that was presented, which may be an alias of its generation.
+    /// The digest of the token that was rotated. If its generation had several tokens (aliases),
+    /// this is the token that the caller presented.
     pub(crate) digest: SecretDigest,
     /// The id of the request that rotated the token.
     pub(crate) request: RequestId,
@@ -178,14 +180,15 @@ rare!(RevokedBy, Suspended);
 /// The location of a presented token in its family's chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChainLocation {
-    /// The token is not in the stored chain: its generation is newer than the head's, or its digest
-    /// differs from the stored digest of that generation.
+    /// The token doesn't match the family's stored tokens. Its generation has not been issued yet,
+    /// or its digest differs from the stored digest of that generation.
     Foreign,
     /// The head itself.
     Head,
     /// The token is at this index in the ring of recently spent tokens. Index 0 is the newest.
     Ring(usize),
-    /// Older than the ring, so only the MAC authenticates the token.
+    /// The token is older than all spent tokens whose digests the row stores, so only its MAC
+    /// authenticates it.
     Older,
 }
 
@@ -275,7 +278,7 @@ impl FamilyRow {
         }
     }
 
-    /// Returns the reply of the creation or rotation that issued the head.
+    /// Rebuilds the reply of the command that issued the family's newest token.
     pub(super) fn head_reply(&self, family: FamilyId) -> Rotated {
         Rotated {
             family,
@@ -312,13 +315,14 @@ impl FamilyRow {
         }
     }
 
-    /// Returns the sealed head if its rotation can still be replayed at `now`, given that the grace
-    /// began at `grace_start`.
+    /// Returns the seal of the family's newest token, if the rotation that issued the token can
+    /// still be replayed at `now`. `grace_start` is when that rotation's grace began.
     pub(crate) fn replayable_seal(&self, grace_start: UnixMs, now: UnixMs) -> Option<&Bytes> {
         self.head.seal.as_ref().filter(|_| now < self.seal_ends_at(grace_start))
     }
 
-    /// Returns when the head's seal expires. A request that arrives later gets `Superseded`.
+    /// Returns when the seal of the family's newest token expires. A replay that arrives later gets
+    /// `Superseded`.
     pub(super) fn seal_ends_at(&self, grace_start: UnixMs) -> UnixMs {
         // The seal must outlast both the grace and the time in which the request may be retried.
         let lifetime_ms = self.grace.time().max(limits::REQUEST_TTL).0.saturating_add(1);
@@ -380,8 +384,9 @@ impl FamilyRow {
         self.expires_at.plus(limits::RETENTION)
     }
 
-    /// Returns the earlier of the family's own revocation time and its idle expiry. Ignores
-    /// cutoffs, because a newer cutoff can replace an older one and so change that time.
+    /// Returns when the family ends: when it was revoked directly, or its idle expiry, whichever is
+    /// earlier. Ignores cutoffs, because their times are not stable: a newer cutoff can replace an
+    /// older cutoff.
     pub(crate) fn ends_at(&self) -> UnixMs {
         self.dead.as_ref().map_or(self.idle_expires_at, |by| by.at.min(self.idle_expires_at))
     }
@@ -408,7 +413,8 @@ pub(super) fn new(
         (Some(checked_at), Some(session)) => Some(checked_at.min(session.authenticated_at)),
         (checked_at, session) => checked_at.or(session.map(|session| session.authenticated_at)),
     };
-    // The user of an imported token authenticated before the import, so use the import's position.
+    // For an imported token without a known authentication, use the position of the import. The
+    // user must have authenticated before then.
     let authenticated_at = authenticated_at.or(command.issued_at.map(|_| ctx.position));
 
     let idle = command.idle.unwrap_or(settings.idle_default);

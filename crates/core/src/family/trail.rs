@@ -33,16 +33,17 @@ use crate::tables::RowsResult;
 use crate::tables::digest::bytes_digest;
 use crate::tenant::TenantRows;
 
-/// The number of generations per page.
+/// The number of consecutive rotations that one [`TrailPage`] can record.
 const PAGE_LEN: u64 = 16;
-/// The size of one trail entry: four bytes for the hash of the request id, and four for the
-/// milliseconds until the next rotation.
+/// The bytes that are stored for each past rotation: four for the hash of its request id, and four
+/// for the milliseconds until the next rotation.
 const MARK_BYTES: usize = 8;
 
 /// The request hashes and times of up to [`PAGE_LEN`] consecutive rotations, oldest first.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TrailPage {
-    /// The time of the first rotation after this page. The page's times are computed from it.
+    /// The time of the first rotation after those in this page. The page stores only intervals, so
+    /// the times of its rotations are computed backwards from this time.
     pub(crate) followed_at: UnixMs,
     marks: Bytes,
 }
@@ -68,13 +69,17 @@ fn hash_request_id(request: RequestId) -> [u8; 4] {
     (bytes_digest(&request.0) as u32).to_le_bytes()
 }
 
-/// Returns the newest generation that has left the ring, if any.
+/// Returns the newest generation that is too old to be in the row's list of recently spent tokens,
+/// if there is one.
 fn newest_evicted(row: &FamilyRow) -> Option<u64> {
     row.head.generation.0.checked_sub(limits::RING_LEN as u64 + 1)
 }
 
-/// Appends `evicted`, the rotation that has just left the ring of `row`, to the family's trail.
-/// Clears the trail in the row instead if that rotation is too old to be retried.
+/// Records the request of `evicted` in the family's trail, so that a late retry is still
+/// recognized. `evicted` is the rotation that was just dropped from the list of recently spent
+/// tokens in `row`.
+///
+/// If that rotation is too old to be retried, clears the trail in `row` instead.
 pub(super) fn extend(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -91,7 +96,8 @@ pub(super) fn extend(
         return Ok(());
     }
 
-    // The interval is shorter than the retention of replies, so it fits in 32 bits.
+    // The time between the two rotations is shorter than `REPLY_RETENTION`, so its milliseconds fit
+    // in 32 bits.
     let interval = oldest_in_ring.rotated_at.since(evicted.rotated_at).0 as u32;
     let marks = Bytes::from(
         [&earlier_marks[..], &hash_request_id(evicted.request), &interval.to_le_bytes()].concat(),
@@ -101,14 +107,16 @@ pub(super) fn extend(
         return Ok(());
     }
 
-    // This generation completes a page, so move the marks to a separate row.
+    // This rotation is the last of its page. Move the collected request hashes out of the family's
+    // row, into a row of their own.
     let page = TrailPage { followed_at: oldest_in_ring.rotated_at, marks };
     let key = keys::trail_page(id, family, generation / PAGE_LEN);
     expiry::write(ctx, key, &page, page.forgotten_at())
 }
 
-/// Returns whether the trail shows that `request` rotated `generation` within [`REPLY_RETENTION`].
-/// Returns `false` for a generation that is still in the ring.
+/// Returns whether the family's record of older rotations (its trail) shows that `request` rotated
+/// `generation` within the last [`REPLY_RETENTION`]. Returns `false` for the most recently spent
+/// generations, which are stored in `row.ring` instead.
 pub(super) fn contains(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -125,7 +133,8 @@ pub(super) fn contains(
 
     let page_number = generation / PAGE_LEN;
     let last_in_page = page_number * PAGE_LEN + (PAGE_LEN - 1);
-    // An incomplete page is still stored in the family's row.
+    // Rotations that don't fill a whole page yet are stored in the family's row, instead of in a
+    // separate row.
     let page = if last_in_page > newest {
         Some(TrailPage { followed_at: oldest_in_ring.rotated_at, marks: row.links.trail.clone() })
     } else {
@@ -139,8 +148,8 @@ pub(super) fn contains(
     }))
 }
 
-/// Clears the trail in a family's row if none of its rotations can be retried any more. Returns
-/// whether the row changed.
+/// Clears the request hashes of older rotations (the trail) from a family's row, once all those
+/// rotations are too old to be retried. Returns whether the row changed.
 pub(super) fn erase_old(row: &mut FamilyRow, now: UnixMs) -> bool {
     let is_old = row
         .ring

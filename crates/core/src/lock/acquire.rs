@@ -36,8 +36,8 @@ pub(crate) fn acquire(
     command: &Acquire,
 ) -> RowsResult<Reply> {
     let digest = request::digest(operation);
-    // Return a refusal from the reply cache before touching the lock. This includes the case in
-    // which a different request has already used this id.
+    // If the reply cache yields a refusal for this request id, return the refusal without loading
+    // the lock. The cache also yields a refusal if a different request has already used the id.
     let is_retry = match request::find_reply(ctx, id, request_name, digest)? {
         ReplyLookup::Reply(refused) if refused.outcome.is_err() => return Ok(refused),
         ReplyLookup::Reply(_) => true,
@@ -73,7 +73,8 @@ pub(crate) fn acquire(
     Ok(reply)
 }
 
-/// Returns the reply to a retry, or `None` if the request is no longer in the queue.
+/// Returns the reply to a retried `Acquire`, given its cached `reply`. Returns `None` if the
+/// request was waiting, but has since been removed from the queue.
 fn reply_to_retry(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -101,7 +102,8 @@ fn reply_to_retry(
     }
 }
 
-/// Grants, queues or refuses a request that neither waits for the lock nor holds it.
+/// Handles an `Acquire` request that is not already queued or granted. Grants the lock, queues the
+/// request, or refuses it.
 fn grant_or_queue(
     ctx: &mut Context<'_>,
     request_name: RequestName,
@@ -129,8 +131,8 @@ fn grant_or_queue(
     lock.enqueue(ctx, &waiter)
 }
 
-/// Applies `Withdraw`. The command is idempotent, so its reply is not cached, and a node can
-/// propose it without a request id.
+/// Applies `Withdraw`, which cancels an `Acquire`. The command is idempotent, so its reply is not
+/// cached, and a node can propose it without a request id.
 pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &Withdraw) -> Outcome {
     if command.request.is_some() {
         admission::request(command.request.as_ref())?;
@@ -143,7 +145,8 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
     };
 
     let mut lock = LoadedLock::load(ctx, id, &withdraw.lock)?;
-    // If the withdrawal names an attempt, it must not cancel a newer retry of the same request.
+    // The withdrawal may specify one attempt of the `Acquire` request. In that case, do nothing if
+    // the caller has retried the request since that attempt.
     let is_same_attempt =
         |attempt: Position| withdraw.asked.is_none_or(|expected| expected == attempt);
     match reply.outcome {

@@ -39,7 +39,8 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         }
         visited += 1;
 
-        // An earlier visit may have removed this row together with its entry.
+        // Skip an entry of the lease index that an earlier iteration has already removed together
+        // with its row.
         if ctx.tables.get(entry)?.as_ref() != Some(value) {
             continue;
         }
@@ -118,7 +119,8 @@ fn visit_waiter(
             lock.remove_waiter(ctx, key, &bytes, &waiter);
             lock.send_reply(ctx, key, reply);
         }
-        // The lock is free and no other caller is still waiting, so grant it despite the timeout.
+        // The wait has timed out, but the lock is free and no other caller is waiting. So grant the
+        // lock to this waiter anyway.
         None => lock.grant_to_waiter(ctx, key, &bytes, waiter)?,
     }
 
@@ -133,10 +135,11 @@ fn visit_result(ctx: &mut Context<'_>, due_at: LeaseMs, key: &[u8]) -> RowsResul
     Ok(true)
 }
 
-/// Returns the lease time at which the next lease, wait or result is due, if there is one.
+/// Returns the time on the lease clock at which `ExpireLeases` must next check a lease, a waiter or
+/// a published result. Returns `None` if there is nothing to check.
 ///
 /// # Errors
-/// If the rows can't be read.
+/// Fails if the rows can't be read.
 pub fn next_lease_due(tables: &dyn ReadTables) -> RowsResult<Option<LeaseMs>> {
     let (from, to) = keys::all(kind::LEASE_DUE);
     let first = tables.scan(&from, &to, 1)?;

@@ -1,4 +1,5 @@
-//! The rows of locks, waiters and results.
+//! The stored rows of locks, of the callers that wait for them, and of the results that lock
+//! holders publish.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,8 +22,9 @@ pub(crate) struct CurrentLease {
     pub(crate) fence: Fence,
     pub(crate) ttl: DurationMs,
     pub(crate) expires: LeaseMs,
-    /// When the lock's entry in the lease index is due, at or before `expires`. A renewal leaves
-    /// the entry unchanged. `ExpireLeases` reschedules it when it becomes due.
+    /// When `ExpireLeases` will next check this lease, which is at or before `expires`. A renewal
+    /// doesn't change this time. If `ExpireLeases` finds that the lease was renewed, it schedules
+    /// another check.
     pub(crate) visit: LeaseMs,
     /// Id of the request that got the lock.
     pub(crate) request: RequestId,
@@ -42,7 +44,8 @@ pub(crate) struct Waiter {
     pub(crate) deadline: LeaseMs,
 }
 
-/// The published result of a single flight.
+/// The result that a lock's holder has published, so that other callers don't repeat its work
+/// (single flight).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FlightResult {
     pub(crate) fence: Fence,

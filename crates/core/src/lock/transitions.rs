@@ -27,7 +27,7 @@ pub(super) struct LoadedLock<'a> {
     stored_bytes: Option<Bytes>,
     stored_row: LockRow,
     pub(super) row: LockRow,
-    /// Position of the grant, if this command granted the lock.
+    /// The position of the current command if it has granted the lock, and otherwise `None`.
     granted_at: Option<Position>,
 }
 
@@ -68,7 +68,8 @@ impl<'a> LoadedLock<'a> {
         }
     }
 
-    /// Notifies the callers that wait for a flight's result that the lock has changed.
+    /// Notifies the callers that wait for the lock holder's published result that the lock's state
+    /// has changed.
     pub(super) fn notify_changed(&self, ctx: &mut Context<'_>) {
         let tenant = self.id.clone();
         let lock = self.name.clone();

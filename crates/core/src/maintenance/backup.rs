@@ -63,8 +63,8 @@ use crate::tenant::{self, Restored, TenantRow};
 pub use credentials::{Credential, CredentialKind};
 pub use restorable_records::RestorableRecord;
 
-/// The maximum lifetime of one-time proofs (`SeenOnce`) that a restore assumes, unless the operator
-/// specifies another.
+/// The longest lifetime that a restore assumes for client assertions and DPoP proofs (`SeenOnce`),
+/// unless the operator specifies another lifetime.
 pub const DEFAULT_PROOF_LIFETIME: DurationMs = DurationMs::from_secs(24 * 3_600);
 
 /// The maximum number of one-time record kinds that a restore tracks per tenant. If a tenant has
@@ -82,7 +82,8 @@ pub struct Header {
     pub cluster: ClusterId,
     /// The node that wrote the backup.
     pub node: u64,
-    /// The state machine's counters. Their digest also covers the rows that the backup omits.
+    /// The state machine's counters and its digest of all rows. The digest includes rows that the
+    /// backup omits.
     pub meta: Meta,
     /// When the backup was taken, by the writing node's wall clock.
     pub made_at: UnixMs,
@@ -193,20 +194,21 @@ impl Survey {
 /// The parameters of a restore.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The offset from which the new cluster computes its positions. It must exceed all log indexes
-    /// and bases that were ever used, so that positions keep increasing.
+    /// The offset from which the new cluster computes its positions. It must exceed every log index
+    /// and every such offset that was used before, so that positions keep increasing.
     pub base: u64,
     /// The log index assigned to the restore.
     pub index: LogIndex,
     /// The current time by the wall clock.
     pub now: UnixMs,
-    /// One-time proofs that expire by this time may have been used after the backup was taken, so
-    /// the restored cluster must treat them as possible replays.
+    /// Client assertions and DPoP proofs that expire by this time may have been used after the
+    /// backup was taken. The restored cluster must treat them as possible replays.
     pub proofs_until: UnixMs,
     /// The tenants whose logins stay active, because the operator has exempted them from the
     /// restore's revocation.
     pub keep: BTreeSet<TenantId>,
-    /// Whether the restore revokes all [credentials](Survey::credentials).
+    /// Whether the restore revokes all [credentials](BackupSummary::credentials) in the backup,
+    /// such as API keys and client secrets.
     pub revokes_credentials: bool,
 }
 
@@ -214,7 +216,7 @@ pub struct Plan {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// New positions would not be larger than old ones.
+    /// The restored cluster's positions would not be higher than the positions in the backup.
     #[error(
         "the restore's position {new} would not be above the backup's {old}: this machine's \
          clock is behind; correct it and try again"
@@ -308,8 +310,8 @@ pub fn restore(
     };
 
     if survey.tenants != plan.keep {
-        // The restore marker will set `ends_records`, which older releases can't decode. Raise the
-        // level so that they can't join the cluster.
+        // The restore will set the field `ends_records` in tenants' rows, which older releases
+        // can't decode. Raise the level, so that nodes of those releases can't join the cluster.
         let outcome = level::raise(&mut ctx, Level::KNOWN);
         ctx.reply_from_outcome(outcome)?;
         backfill::begin(&mut ctx, level)?;
@@ -349,8 +351,9 @@ fn mark_restored(
     };
     let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
 
-    // If this restore revokes nothing, keep an earlier restore's marker, so that the logins which
-    // that restore revoked stay revoked.
+    // If the tenant is exempt from this restore's revocation, keep what an earlier restore has
+    // stored in `restored`. Otherwise the logins that the earlier restore revoked would become
+    // active again.
     let restored = match tenant.restored.clone().filter(|earlier| kept && !earlier.kept) {
         Some(earlier) => Restored { at: ctx.now, ..earlier },
         None => restored,

@@ -62,7 +62,7 @@ pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> Ou
         return Err(Refusal::invalid("clock", problem).into());
     };
 
-    // The clock never goes back further than to the time that it would show without the jump.
+    // Don't set the clock back by more than it has jumped.
     let correct_now = command.to.max(jump.time_without_jump(ctx.now));
     if correct_now >= ctx.now {
         let problem = "it is not ahead of the time that it is to be set back to";
@@ -107,7 +107,7 @@ impl ClockCorrection {
             })?;
         }
 
-        // Then move the expiry entries of the affected rows.
+        // With the rows corrected, reschedule their entries in the expiry index.
         let due_after_jump = (keys::expiry_from(self.jump.to), vec![kind::EXPIRY + 1]);
         for_each_row(ctx, due_after_jump, |ctx, entry, value| {
             if let Some((mut due, target)) =
@@ -128,7 +128,8 @@ impl ClockCorrection {
         Ok(())
     }
 
-    /// Shifts a timestamp back if it is at or after the jump. Returns whether it was shifted.
+    /// If the timestamp is at or after the clock jump, moves it back by the size of the correction.
+    /// Returns whether the timestamp changed.
     pub(crate) fn shift(&self, at: &mut UnixMs) -> bool {
         let is_after_jump = *at >= self.jump.to;
         if is_after_jump {
@@ -141,9 +142,11 @@ impl ClockCorrection {
         at.is_some_and(|at| self.shift(at))
     }
 
-    /// Corrects an expiry that was set after the jump, and returns whether it changed. An absolute
-    /// expiry comes from the caller's clock, so it is shifted only if it has already passed. This
-    /// keeps expired data expired.
+    /// Corrects an expiry that was set after the clock jump, and returns whether it changed.
+    ///
+    /// An absolute expiry comes from the caller's clock, and normally needs no correction. It is
+    /// shifted only if it has already passed, so that setting the clock back doesn't revive expired
+    /// data.
     fn shift_expiry(&self, at: &mut UnixMs, is_absolute: bool) -> bool {
         (!is_absolute || *at <= self.correct_now.plus(self.offset)) && self.shift(at)
     }
@@ -153,11 +156,12 @@ impl ClockCorrection {
         position >= self.jump.since
     }
 
-    /// Returns whether a row that contains no timestamp counts as created after the jump. The row
-    /// itself needs no correction, but its entry in the expiry index does.
+    /// Returns whether `key` belongs to a row that stores no timestamp, and is treated as created
+    /// after the clock jump. For such a row, only the entry in the expiry index needs a correction.
     fn is_new_untimed_row(&self, key: &[u8]) -> bool {
-        // Older releases don't check the kind, and mistake any key of the same length for the key
-        // of an opaque token chain. Below this level, do the same so that all replicas agree.
+        // Older releases don't check the row kind here. They treat every key of the right length as
+        // the key of a family's opaque tokens. Do the same below
+        // `Level::OF_EXACT_CLOCK_CORRECTION`, so that all replicas agree.
         let may_be_chain =
             key[0] == kind::ANCESTOR || self.level < Level::OF_EXACT_CLOCK_CORRECTION;
         matches!(
@@ -195,7 +199,8 @@ impl ClockCorrection {
         Ok(self.shift_session_times(&mut row).then(|| encode(&row)))
     }
 
-    /// Corrects a row of an opaque token. Only the rows keyed by digest contain a timestamp.
+    /// Corrects the timestamp in a row that maps an opaque token's digest to its family. The rows
+    /// for the reverse lookup contain no timestamp.
     pub(crate) fn correct_ancestor(
         &self,
         _: &dyn ReadTables,
@@ -210,7 +215,8 @@ impl ClockCorrection {
         }
     }
 
-    /// Corrects a Redis key's expiry and due time. An expiry from the client's clock is preserved.
+    /// Corrects a Redis key's expiry, and the time of its next sweep visit, after a clock jump. An
+    /// absolute expiry that the client supplied is preserved.
     pub(crate) fn correct_redis_key(
         &self,
         _: &dyn ReadTables,
@@ -223,8 +229,9 @@ impl ClockCorrection {
             *moves_expiry_entry =
                 row.end.as_mut().is_some_and(|end| self.correct_key_expiry(end, row.changed));
 
-            // Don't leave the next visit far in the future. If the key's owner is logged out, the
-            // sweep must visit the key before that cutoff is removed.
+            // For a Redis key with an owner, also reschedule a sweep visit that is too far in the
+            // future. If the owner is logged out, the sweep must visit the key while the logout's
+            // cutoff still exists.
             let is_late = row
                 .due
                 .is_some_and(|due| due > self.correct_now.plus(redis::OWNED_KEY_SWEEP_INTERVAL));
@@ -237,9 +244,11 @@ impl ClockCorrection {
         })
     }
 
-    /// Corrects the expiry of a key or field, which was set at or before the position `changed`.
+    /// Corrects the expiry of a Redis key or field after a clock jump, and returns whether it
+    /// changed. `changed` is the latest position at which the expiry can have been set.
     fn correct_key_expiry(&self, end: &mut KeyEnd, changed: Position) -> bool {
-        // An expiry without a position is an absolute time from the client's clock.
+        // `end.set` is the position at which a relative expiry was set. If it is zero, the expiry
+        // is an absolute time from the client's clock.
         let is_absolute =
             self.level >= Level::OF_EXACT_CLOCK_CORRECTION && end.set == Position::default();
         self.is_new(if is_absolute { changed } else { end.set })
@@ -252,9 +261,11 @@ impl ClockCorrection {
             .fold(false, |has_changed, session| self.shift(&mut session.at) | has_changed)
     }
 
-    /// Corrects the time of a cached reply, and returns whether the row changed. The jump extended
-    /// the retention of older replies. Because the correction overwrites the jump's record, each
-    /// such reply now stores its extended deadline itself.
+    /// Corrects the time of a cached reply after a clock jump, and returns whether the row changed.
+    ///
+    /// Replies from before the jump stay cached for longer, until a deadline that is computed from
+    /// the stored jump. The correction overwrites the stored jump, so this function copies that
+    /// deadline into the reply's row.
     pub(crate) fn correct_reply(&self, row: &mut Remembered) -> bool {
         let retention = self
             .jump
@@ -271,8 +282,8 @@ impl ClockCorrection {
     pub(crate) fn correct_tenant(&self, row: &mut TenantRow) -> bool {
         let mut has_changed = self.shift(&mut row.created_at);
 
-        // Every access token issued so far expires within the maximum lifetime from the corrected
-        // time.
+        // No existing access token can be valid for longer than `ACCESS_TTL_MAX` after the
+        // corrected current time. Limit `older_tokens_until` to that time.
         let latest_token_expiry = self.correct_now.plus(limits::ACCESS_TTL_MAX);
         if row.older_tokens_until > latest_token_expiry {
             row.older_tokens_until = latest_token_expiry;
@@ -309,7 +320,8 @@ impl ClockCorrection {
             && let Some(parent) = tables.get(&keys::family(&id, parent))?
         {
             let parent = FamilyRow::decode(&parent)?;
-            // A parent created since the jump may have inherited its expiry from an older root.
+            // Even a parent family that was created after the clock jump may have inherited its
+            // expiry from a session or family from before the jump.
             let inherits_expiry = |parent: &FamilyRow| -> RowsResult<bool> {
                 let should_recurse =
                     self.level >= Level::OF_EXACT_CLOCK_CORRECTION && parent.created < row.created;
@@ -391,8 +403,9 @@ impl ClockCorrection {
         Ok(())
     }
 
-    /// Corrects a record's caller-supplied expiry and its last use separately. Either may be older
-    /// than the jump.
+    /// Corrects a record's expiry after a clock jump. The expiry depends on the limit that the
+    /// caller set, and on the time of the record's last use. Each is corrected separately, because
+    /// either may date from before the jump.
     fn correct_record_expiry(&self, row: &mut RecordRow) {
         let mut renewal = row.last_renewal();
         self.shift_optional(renewal.as_mut());

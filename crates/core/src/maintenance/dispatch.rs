@@ -33,7 +33,8 @@ pub(crate) trait RowVisitor {
 #[error("this release doesn't know its kind: a newer release wrote it, and can read it")]
 struct UnknownKind;
 
-// Each of the following macros expands one column of the table into the body of a match arm.
+// Each of the following macros turns one column of the table of row kinds into the body of a match
+// arm.
 macro_rules! key {
     ([$($what:ident $($name:ident)?),*] $reader:ident) => {{
         $($reader.$what($(stringify!($name))?)?;)*
@@ -154,8 +155,8 @@ macro_rules! dispatch {
             }
         }
 
-        /// Returns the corrected row when the clock is set back; `None` if it does not change. Sets
-        /// `is_new` to `false` if the row is older than the jump.
+        /// Returns the row with its timestamps corrected for a clock jump, or `None` if the row
+        /// doesn't change. Sets `is_new` to `false` if the row was created before the jump.
         pub(crate) fn correct(
             correction: &ClockCorrection,
             tables: &dyn ReadTables,

@@ -122,7 +122,8 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
     let (erased, next) = if ctx.level < Level::OF_SUBJECT_INDEX {
         unindexed::erase(ctx, command, cutoff)?
     } else if backfill::resume(ctx, command.rows_max)? {
-        // The index is still being built, and this step was spent on that work.
+        // The index by subject is incomplete, so this step has worked on the index and erased
+        // nothing.
         (0, Some(SubjectCursor::default()))
     } else {
         erase_indexed(ctx, command, cutoff)?
@@ -134,7 +135,8 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
     Ok(Done::SubjectErased { next, erased, until })
 }
 
-/// Erases the next rows found through the indexes. Returns their number and the next cursor.
+/// Erases the subject's data from the next batch of rows that the indexes list. Returns the number
+/// of erased rows, and the cursor at which to continue.
 fn erase_indexed(
     ctx: &mut Context<'_>,
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
@@ -145,7 +147,8 @@ fn erase_indexed(
     let mut erased = 0;
     while let Some((key, bytes)) = &scan.next(ctx.tables, &budget)? {
         if erase_row(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
-            // Charge the old row's size for the write, because the anonymized row is never larger.
+            // Charge the write to the budget. The old row's size is an upper bound, because
+            // anonymizing never makes a row larger.
             budget.count_bytes(bytes.len() + INDEX_ENTRIES_COST_BYTES);
             erased += 1;
         }
@@ -153,9 +156,9 @@ fn erase_indexed(
     Ok((erased, scan.into_cursor()))
 }
 
-/// Emits an event that reports whether the subject is suspended, and preserves its suspension.
-/// Watchers need this event because the erasure removes the subject's older feed entries, which
-/// they may not have read yet.
+/// During an erasure, emits a new event that reports whether the subject is suspended, and
+/// preserves the suspension. Watchers need this event because the erasure removes the subject's
+/// earlier events from the revocation feed, possibly before the watchers have read them.
 fn restate_suspension(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -172,8 +175,8 @@ fn restate_suspension(
         suspension::renew(ctx, &tenant.id, &what)?;
         ctx.event(&tenant.id, None, EventKind::Suspended { what });
     } else {
-        // Release 0.2.0 lifts the suspension in an erasure, so all replicas must do that below this
-        // level.
+        // In release 0.2.0, an erasure lifts the subject's suspension. Do the same below
+        // `Level::OF_LASTING_SUSPENSIONS`, so that replicas of both releases agree.
         ctx.remove(&keys::suspension(&tenant.id, suspension::SUBJECT, subject.as_str()))?;
         ctx.event(&tenant.id, None, EventKind::Resumed { what });
     }
@@ -262,8 +265,9 @@ fn erasure_cutoff_key(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
     keys::cutoff(id, revocation::SUBJECT, [Some(subject.as_str()), None, None, None])
 }
 
-/// Handles the sweep's visit to an [`ErasureMark`]. Once its retention has passed, has the sweep
-/// remove it, and also removes the erasure's cutoff if the erasure has finished.
+/// Decides what the sweep does with an [`ErasureMark`], the row that records an erasure. The row is
+/// removed once its retention period has passed. If the erasure has finished, its cutoff is removed
+/// at the same time.
 pub(crate) fn visit(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -281,8 +285,9 @@ pub(crate) fn visit(
         if stored_cutoff.position == cutoff && !open {
             ctx.delete(&cutoff_key, &row)
         } else {
-            // The erasure is unfinished, or a newer cutoff has replaced its cutoff. The row must
-            // stay, so give it back the expiry entry that the erasure may have removed.
+            // Keep the subject's cutoff: either the erasure is unfinished, or the cutoff comes from
+            // a newer revocation. The erasure may have removed the cutoff's entry in the expiry
+            // index, so add the entry again.
             expiry::schedule(ctx, &cutoff_key, stored_cutoff.ends_at())?
         }
     }

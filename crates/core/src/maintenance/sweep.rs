@@ -33,9 +33,9 @@ pub fn next_expiry_due(tables: &dyn ReadTables) -> RowsResult<Option<UnixMs>> {
     Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| UnixMs(due)))
 }
 
-/// Decides whether to remove or reschedule a row that is due. Rows that keep a token revoked or a
-/// proof used are evaluated as if a recent clock jump had not happened, because the jump may still
-/// be undone.
+/// Decides whether the sweep removes a due row or visits it again later. Some rows record that a
+/// token is revoked, or that a one-time proof was used. Their expiry is evaluated as if a recent
+/// clock jump had not happened, because the clock may still be set back.
 fn visit_row(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -54,7 +54,8 @@ fn visit_row(
     let result = dispatch::visit_due(ctx, key, row, rows_max);
     ctx.now = now;
 
-    // Convert the time of the next visit back to the machine's actual clock.
+    // The row may have been evaluated with the clock set back by a recent jump. Add that offset
+    // again to the time of the row's next visit.
     Ok(match result? {
         VisitResult::Later(due, new_value) if jump_offset > DurationMs(0) => VisitResult::Later(
             due.plus(jump_offset).min(now.plus(clock::LATE_CORRECTION_WINDOW)),
@@ -88,8 +89,9 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         }
         visited += 1;
 
-        // An earlier visit may have removed this row and its entry, because the visit to a bulk
-        // deletion (`RecordCut`) removes many records.
+        // Skip an index entry that this sweep has already removed. That can happen because
+        // processing a bulk deletion (`RecordCut`) removes many records, together with their
+        // entries.
         if ctx.tables.get(entry)?.is_none() {
             continue;
         }

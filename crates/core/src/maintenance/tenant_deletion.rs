@@ -37,8 +37,8 @@ const KINDS_REMOVED_FIRST: [u8; 5] =
     [kind::TENANT, kind::TENANT_KEYS, kind::PREDICATE, kind::ISSUER, kind::STREAM];
 /// The number of rows per scan. It is small because rows may be large.
 const PAGE_ROWS: usize = 16;
-/// The last key id to assume if a deleted tenant didn't record one. Real ids stay far below it,
-/// because a tenant's keys are limited.
+/// The highest MAC key id that a deleted tenant is assumed to have used, if its tombstone doesn't
+/// record that id. Real ids stay far lower, because the number of keys per tenant is limited.
 const FALLBACK_LAST_KID: Kid = Kid(1 << 15);
 
 /// Begins a deletion, or continues it.
@@ -81,7 +81,8 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
     tenant::insert(ctx, id, command, kid)?;
     ctx.remove(&key)?;
 
-    // Refuse everything that the old tenant may have issued.
+    // Make the new tenant refuse all tokens and one-time proofs from the time of the deleted tenant
+    // with the same name.
     let mut new_tenant = Tenant::require(ctx.tables, id)?;
     new_tenant.row.older_tokens_until = deleted_at.plus(limits::ACCESS_TTL_MAX);
     new_tenant.row.restored = Some(Restored {
@@ -147,8 +148,9 @@ fn remove_next_batch(
         return Ok(None);
     };
 
-    // Keep the tombstone, and the feed row of the final revocation. Watchers still need that row,
-    // so it is left to expire normally.
+    // Keep two rows: the tenant's tombstone, and the entry in the revocation feed that reports the
+    // revocation of the whole tenant. Watchers still need that entry, so it is left to expire
+    // normally.
     let retained = [tombstone_key.clone(), keys::feed(id, tombstone.position)];
 
     let mut step = StepResult::default();
@@ -191,7 +193,8 @@ fn next_page(
     rows_max: usize,
 ) -> RowsResult<Vec<(Bytes, Bytes)>> {
     let ranges = KINDS.iter().map(|(kind, _)| match *kind {
-        // These keys don't begin with the tenant, so the whole kind must be scanned.
+        // The keys of these row kinds don't begin with the tenant's id, so the rows of all tenants
+        // must be scanned.
         kind::OAUTH_CLIENT | kind::EXPIRY | kind::LEASE_DUE => keys::all(*kind),
         kind => keys::tenant_range(kind, id),
     });
@@ -205,7 +208,8 @@ fn next_page(
     Ok(Vec::new())
 }
 
-/// Whether a row belongs to the tenant or points to one of its rows, except the `retained` keys.
+/// Returns whether the row with this key belongs to the tenant, or is an index entry for one of the
+/// tenant's rows. Returns `false` for the keys in `retained`.
 fn belongs_to(id: &TenantId, key: &[u8], retained: &[Vec<u8>]) -> bool {
     let row = match key[0] {
         kind::OAUTH_CLIENT => {

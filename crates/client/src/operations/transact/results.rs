@@ -113,7 +113,8 @@ fn decode_step(
     })
 }
 
-/// Returns the protocol error for a refused step in a committed transaction.
+/// Returns the protocol error for a contradictory response, which reports that the transaction was
+/// committed although one of its steps was refused.
 fn unexpected_refusal() -> Error {
     Error::protocol("a transaction was committed although one of its steps was refused")
 }

@@ -35,7 +35,7 @@ enum StepKind {
 }
 
 impl std::fmt::Debug for Step {
-    /// Leaves out tokens, keys and values.
+    /// Formats the step without its tokens, keys and values, which may be secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = match &self.0 {
             Ok(StepKind::Plain(part, _)) => part.name(),

@@ -37,7 +37,8 @@ impl Scenario {
         let reply = self.history.commit(vec![operation.clone()]).remove(0);
         self.history.record_reply(operation, &reply);
 
-        // Remove the device claim from the newly issued tokens, and give them the current lifetime.
+        // Remove the device claim from the newly issued access tokens, and make them expire after
+        // the scenario's `access_ttl`.
         for token in &mut self.history.tokens[previous_token_count..] {
             token.claims.device = None;
             token.expires_at = reply.at.plus(self.access_ttl);
@@ -87,7 +88,7 @@ impl Scenario {
         for number in 0..270 {
             let Operation::CreateFamily(login) = self.operation(2) else { unreachable!() };
             let login = CreateFamily { parent, cap: None, session: None, ..*login }.into();
-            // Track access tokens for only every 30th child.
+            // Only every 30th child family gets an access token that the test checks later.
             if number % 30 == 29 {
                 self.apply(login);
             } else {
@@ -137,8 +138,8 @@ impl Scenario {
                 Operation::Resume(Resume { what: suspended.swap_remove(index) })
             }
             _ => {
-                // These are the numbers of `History::operation`. Repeating a number raises its
-                // weight.
+                // Each number selects a type of operation in `History::operation`. Numbers that are
+                // listed several times are chosen more often.
                 let kinds = [0, 0, 0, 7, 9, 10, 11, 12, 12, 12, 14, 15, 17, 17, 19];
                 let kind = kinds[self.random_below(kinds.len() as u64) as usize];
                 self.operation(kind)

@@ -30,7 +30,7 @@ pub(super) struct Action {
     pub(super) kind: u8,
     /// Bits that select the subject, client and device, and the optional fields to set.
     pub(super) flags: u8,
-    /// Index of the session, family or token.
+    /// Selects the session, family or token to which the operation applies.
     pub(super) target: u8,
 }
 

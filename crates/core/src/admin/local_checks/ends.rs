@@ -1,8 +1,8 @@
-//! Decides which replies report that a token or session was invalidated, based on the
-//! classification of their operations.
+//! Decides which replies report that a token or session was invalidated.
 //!
-//! Invalidating a token a second time changes nothing, but is treated like the first time: the
-//! second caller also relies on no node accepting the token after the reply.
+//! The decision starts from the classification of the operation. A repeated invalidation counts,
+//! too, although it changes nothing. Its caller also expects that no node accepts the token once
+//! the reply has arrived.
 
 use crate::command::ending::LocalImpact;
 use crate::command::{Consume, Operation, Part, Transact};
@@ -13,8 +13,9 @@ use crate::reply::{CodeRefusal, Done, Refusal, Reply, TransactionRun};
 /// A callback that returns whether nodes check the records of a kind locally.
 type IsLocal<'a> = &'a dyn Fn(&RecordKind) -> bool;
 
-/// Returns the position that every later local check must have applied, if `reply` reports that a
-/// token or session was invalidated. Returns `None` for all other replies.
+/// If `reply` reports that a token or session was invalidated, returns the position of that
+/// invalidation. After the reply, a node must have applied that position before it checks tokens
+/// against its local state. Returns `None` for all other replies.
 #[must_use]
 pub fn invalidation_position(
     operation: &Operation,
@@ -52,8 +53,8 @@ fn position_from_reply(
 
     let invalidates = match operation {
         Operation::Rotate(_) => match outcome {
-            // This may be the retry of a request that revoked the family for reuse, so the reply
-            // must wait for that revocation.
+            // An earlier attempt of this request may have revoked the family because of token
+            // reuse. So delay this reply, too, until all nodes have seen the revocation.
             Err(Refusal::Revoked(by)) => return Some(by.position),
             Err(Refusal::Reused(reuse)) => reuse.revoked,
             _ => false,
@@ -95,8 +96,9 @@ fn position_from_transaction(
         }
     };
 
-    // If the `then` branch didn't run to its end, include its steps anyway. The transaction may
-    // have failed because another caller has just invalidated the same token or record.
+    // Also consider the steps of the `then` branch if they didn't all run. The transaction may have
+    // failed because another caller has just invalidated the same token or record, and the reply
+    // must then wait for that invalidation.
     let intended_parts = transact.then.iter().filter(|_| !is_complete);
     intended_parts.filter_map(|part| part_position((part, reply))).chain(executed_position).max()
 }

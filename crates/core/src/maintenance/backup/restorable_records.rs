@@ -35,8 +35,10 @@ pub struct RestorableRecord {
 
 impl Survey {
     pub(super) fn add_tenant(&mut self, id: TenantId, tenant: TenantRow) {
-        // Carry over the one-time kinds of an earlier restore. The records that it hid are still in
-        // the backup, and must stay hidden even if no consumed record of their kind is left.
+        // If the tenant has been restored before, keep the record kinds that the earlier restore
+        // treated as single-use. That restore only hid their records, so the backup still contains
+        // them. They must stay hidden, even if no consumed record is left to show that the kind is
+        // single-use.
         match tenant.restored.filter(|restored| !restored.kept).map(|restored| restored.one_time) {
             Some(Some(kinds)) => kinds.into_iter().for_each(|kind| self.add_one_time(&id, kind)),
             Some(None) => drop(self.one_time_kinds.insert(id.clone(), None)),
@@ -46,8 +48,8 @@ impl Survey {
         self.tenants.insert(id);
     }
 
-    /// Treats a kind that is declared to hold logins as a one-time kind, so that it is not
-    /// restored.
+    /// If the record kind is declared to hold logins, adds it to the single-use kinds, whose
+    /// records are not restored.
     pub(super) fn add_kind(&mut self, tenant: &TenantId, key: &[u8], row: &KindRow) {
         if row.logins() == Some(true)
             && let Some(kind) = keys::record::parse_kind(key)
@@ -70,7 +72,8 @@ impl Survey {
         if let Some(listed) = kinds {
             listed.insert(kind);
         }
-        // Above the limit, replace the list with `None`, which stands for all kinds.
+        // If the tenant has too many single-use record kinds to list, store `None`, which means
+        // that all of its kinds count as single-use.
         kinds.take_if(|listed| listed.len() > ONE_TIME_KINDS_MAX);
     }
 

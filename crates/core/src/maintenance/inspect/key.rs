@@ -113,7 +113,7 @@ impl Reader<'_> {
         self.push_text("family", family)
     }
 
-    /// Reads the empty tenant name of a cluster-wide row.
+    /// Reads the tenant part of a key, which is empty because the row belongs to the whole cluster.
     pub(crate) fn no_tenant(&mut self) -> Option<()> {
         self.bytes().filter(|name_len| *name_len == [0; 2]).map(|_| ())
     }
@@ -170,7 +170,8 @@ impl Reader<'_> {
         self.push_text("database", number)
     }
 
-    /// Skips the sort prefix of a Redis key and redacts its name, which may be a session's secret.
+    /// Reads the name of a Redis key, after skipping the six bytes that determine its sort order.
+    /// The name is redacted, because it may be a session's secret.
     pub(crate) fn redis_name(&mut self) -> Option<()> {
         self.bytes::<6>()?;
         let name = std::mem::take(&mut self.rest);
@@ -225,7 +226,8 @@ impl Reader<'_> {
             self.text(name)?;
         }
 
-        // A roster is a single row, so its key names no family.
+        // A roster lists all families of a cap in one row. Unlike the other index keys, its key
+        // doesn't end with a family id.
         if index_name.starts_with("roster") {
             return Some(());
         }

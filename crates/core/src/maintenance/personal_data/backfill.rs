@@ -33,14 +33,15 @@ const INDEXED_KINDS: [u8; 7] = [
     kind::REDIS_KEY,
 ];
 
-/// The progress of the backfill.
+/// The progress of adding the rows of older releases to the index by subject.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Backfill {
     /// The key of the last row that was visited.
     after: Bytes,
 }
 
-/// Whether the index lists all rows.
+/// Returns whether the index by subject is complete, including the rows that were written before
+/// the index existed.
 pub(crate) fn is_complete(tables: &dyn ReadTables) -> RowsResult<bool> {
     let has_index = level::in_force(tables)? >= Level::OF_SUBJECT_INDEX;
     Ok(has_index && tables.get(&keys::subject::backfill())?.is_none())
@@ -63,14 +64,14 @@ pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
     let key = keys::subject::backfill();
     let Some(old) = ctx.tables.get(&key)? else { return Ok(false) };
     if let VisitResult::Bulk { next: None, .. } = visit(ctx, &key, rows_max)? {
-        // The backfill has finished. The progress row's expiry entry is already due, so the next
-        // sweep removes that entry.
+        // The index is complete, so delete the row that tracked the progress. Its entry in the
+        // expiry index can stay: the entry is already due, so the next sweep removes it.
         ctx.delete(&key, &old);
     }
     Ok(true)
 }
 
-/// Runs another step of the backfill. Called by the sweep.
+/// Adds the next batch of older rows to the index by subject. The sweep calls this function.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let old = ctx.tables.get(key)?.expect("the caller has checked that the progress row exists");
     let progress = run_step(ctx, decode_row(&old)?, rows_max)?;

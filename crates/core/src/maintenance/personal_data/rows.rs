@@ -23,8 +23,8 @@ use crate::session::{SessionRow, devices};
 use crate::signals::tracked::Tracked;
 use crate::tables::{ReadTables, RowsResult};
 
-/// Returns the names under which the subject index lists a row. Families are handled by
-/// [`index::retire`] instead, because their rows don't record whether they are listed.
+/// Returns the digests under which the index by subject lists a row. Returns none for a family,
+/// because its row doesn't show whether it is listed. [`index::retire`] adds families to the index.
 pub(super) fn indexed_names(
     tables: &dyn ReadTables,
     key: &[u8],
@@ -56,7 +56,8 @@ pub(crate) fn always_matches(_: &dyn ReadTables, _: Candidate<'_>) -> RowsResult
     Ok(true)
 }
 
-/// Removes a cap's roster once the subject has no indexed family left.
+/// Decides whether an erasure removes a roster: the list of the families that count towards the
+/// subject's cap. The roster is removed once the family index lists no family of the subject.
 pub(crate) fn erase_roster(
     ctx: &Context<'_>,
     candidate: Candidate<'_>,
@@ -151,8 +152,8 @@ pub(super) fn first_root(
     let roots = &record.roots;
     let mut family = record.owning_family();
 
-    // Older releases consider only a family that is among the record's roots. Below this level, do
-    // the same so that all replicas agree.
+    // Older releases link a record to a family only if that family is one of the record's roots. Do
+    // the same below `Level::OF_SUBJECT_INDEX`, so that all replicas agree.
     if family != roots.family && level::in_force(tables)? < Level::OF_SUBJECT_INDEX {
         family = None;
     }
@@ -245,9 +246,12 @@ pub(crate) fn erase_changes(
     Ok(if row.changes.is_empty() { Remainder::Nothing } else { Remainder::Row(encode(&row)) })
 }
 
-/// Returns whether an erasure must remove this expiry index entry. That is the case if the entry's
-/// target row is gone, or is the erasure's own cutoff, which the sweep removes together with the
-/// erasure's record.
+/// Returns whether an erasure must remove this entry of the expiry index, which it must in two
+/// cases:
+///
+/// - The row that the entry points to no longer exists.
+/// - The entry points to the erasure's own cutoff. That cutoff needs no entry, because the sweep
+///   removes it together with the row that records the erasure.
 pub(crate) fn is_orphaned_entry(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let target = keys::expiry_target(row.key).filter(|key| SUBJECT_KEYED_KINDS.contains(&key[0]));
     let is_in_tenant = |target: &&[u8]| keys::parse_tenant(target).as_ref() == Some(row.id);
@@ -263,7 +267,8 @@ pub(crate) fn erase_entry(_: &Context<'_>, _: Candidate<'_>, _: Position) -> Row
     Ok(Remainder::Nothing)
 }
 
-/// Whether a predicate names the subject. Its row is removed a day after the revocation completes.
+/// Returns whether this row is a predicate that selects logins by the subject. A predicate's row is
+/// removed a day after its revocation has completed.
 pub(crate) fn owns_predicate(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(decode_row::<Predicate>(row.bytes)?.matching.subject.as_ref() == Some(row.subject))
 }

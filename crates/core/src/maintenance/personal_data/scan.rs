@@ -19,8 +19,8 @@ use crate::maintenance::dispatch;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 
-/// The offset that is added to the source number in the cursor of a scan that uses the subject
-/// index. A lower number shows that the cursor belongs to a scan without that index.
+/// The first value of `SubjectCursor::source` in scans that use the index by subject. Scans without
+/// that index count from 0, so a cursor shows which type of scan created it.
 const FIRST_INDEXED_SOURCE: u8 = 128;
 
 /// A resumable scan over the rows of a subject.
@@ -30,7 +30,7 @@ pub(super) struct SubjectScan<'a> {
     is_erasure: bool,
     sources: Vec<RowSource>,
     progress: SubjectCursor,
-    /// The remaining rows of the current source.
+    /// The unread rows of the key range or index that is being scanned.
     cursor: Option<RowCursor>,
     root: Option<PendingRoot>,
 }
@@ -38,10 +38,10 @@ pub(super) struct SubjectScan<'a> {
 /// A family or session whose records are being scanned. The scan returns it only after those
 /// records, because erasing it removes the only link between them and the subject.
 struct PendingRoot {
-    /// The index entry that points to the root.
+    /// The index entry through which the scan found the family or session.
     entry: Bytes,
     row: SubjectRow,
-    /// The key prefix of the index entries of the root's records.
+    /// The key prefix under which the index lists the records of this family or session.
     records_prefix: Vec<u8>,
 }
 
@@ -60,8 +60,8 @@ impl<'a> SubjectScan<'a> {
         Self { id, subject, is_erasure: true, sources, progress, cursor: None, root: None }
     }
 
-    /// Creates the scan of an export. An export that began without the index continues without it,
-    /// so that it returns no row twice.
+    /// Creates the scan for exporting a subject's data. An export that began without the index by
+    /// subject never switches to that index, so that it returns no row twice.
     pub(super) fn for_export(
         tables: &dyn ReadTables,
         id: &'a TenantId,
@@ -69,7 +69,8 @@ impl<'a> SubjectScan<'a> {
         progress: Option<&SubjectCursor>,
     ) -> RowsResult<Self> {
         let first_source = if backfill::is_complete(tables)? { FIRST_INDEXED_SOURCE } else { 0 };
-        // Discard the cursor of an indexed scan if the index is not complete in these tables.
+        // Restart the export if its cursor refers to the index by subject, but that index is not
+        // complete in `tables`.
         let progress = progress.filter(|progress| {
             progress.source < FIRST_INDEXED_SOURCE || first_source == FIRST_INDEXED_SOURCE
         });
@@ -112,7 +113,8 @@ impl<'a> SubjectScan<'a> {
         self.sources.get(usize::from(self.progress.source % FIRST_INDEXED_SOURCE))
     }
 
-    /// Advances by one row of the current source, or to the next source.
+    /// Scans the next row of the current key range or index. If there is none, moves on to the next
+    /// range or index.
     fn visit_source(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<SubjectRow>> {
         let Some(source) =
             self.sources.get(usize::from(self.progress.source % FIRST_INDEXED_SOURCE))
@@ -139,7 +141,8 @@ impl<'a> SubjectScan<'a> {
             RowSource::Index(prefix) => self.load_target(tables, prefix, &key)?,
         };
 
-        // Hold back an indexed family or session until its records have been returned.
+        // If the row is a family or session that was found through an index, return its records
+        // first, and the row itself afterwards.
         let root = subject_row.as_ref().and_then(|(key, _)| root_name(key));
         match (subject_row, root.filter(|_| matches!(source, RowSource::Index(_)))) {
             (Some(row), Some(name)) => {
@@ -153,16 +156,16 @@ impl<'a> SubjectScan<'a> {
         }
     }
 
-    /// Advances by one record of a family or session. After the last record, returns the root
-    /// itself.
+    /// Scans the next record of a family or session. After the last record, returns the row of the
+    /// family or session itself.
     fn visit_record(
         &mut self,
         tables: &dyn ReadTables,
         root: PendingRoot,
     ) -> RowsResult<Option<SubjectRow>> {
         let (first, to) = keys::range(root.records_prefix.clone());
-        // Ignore a record cursor of a different family or session, which may have been removed
-        // since the last step.
+        // Use the saved cursor only if it points into the records of this family or session. It may
+        // belong to another family or session, which has been removed since the previous step.
         let after =
             self.progress.after_record.take().filter(|key| key.starts_with(&root.records_prefix));
         let from = after.map_or(first, |after| keys::successor(&after));
@@ -199,7 +202,8 @@ impl<'a> SubjectScan<'a> {
         self.filter(tables, Some(entry), (key, value))
     }
 
-    /// Returns a row if it belongs to the subject. `entry` is the index entry that points to it.
+    /// Returns the row if it contains data of the subject. `entry` is the index entry through which
+    /// the scan found the row.
     fn filter(
         &self,
         tables: &dyn ReadTables,
@@ -209,8 +213,9 @@ impl<'a> SubjectScan<'a> {
         let (key, bytes) = subject_row;
         let row = Candidate { id: self.id, subject: self.subject, key: &key, bytes: &bytes };
         let belongs_to_subject = match entry {
-            // A record may be indexed under its subject, its session and its family. An export
-            // returns it only for the first of these entries.
+            // A record may be indexed up to three times: under its subject, its session and its
+            // family. To avoid duplicates, an export returns the record only for the first of these
+            // index entries.
             Some(entry) if key[0] == kind::RECORD && !self.is_erasure => first_root(tables, row)?
                 .is_some_and(|name| keys::subject::entry(name, &key) == entry),
             _ => dispatch::is_about(tables, row)?,
@@ -219,7 +224,8 @@ impl<'a> SubjectScan<'a> {
     }
 }
 
-/// Returns the name under which the records of a family or session are indexed, given its key.
+/// Given the key of a family or session, returns the digest under which the index by subject lists
+/// its records.
 fn root_name(key: &[u8]) -> Option<NameDigest> {
     match key[0] {
         kind::FAMILY => keys::parse_family(key).map(|(_, family)| NameDigest::from_family(family)),

@@ -20,7 +20,8 @@ pub(super) enum RowSource {
 /// must never change within a level, because a `SubjectCursor` contains the index of a source.
 const SEARCH_ORDER: &[u8] = &[
     kind::FEED,
-    // Records come before sessions and families, which are needed to determine a record's owner.
+    // Search records first. A record may be linked to the subject only through a session or family,
+    // so those must not have been erased yet.
     kind::RECORD,
     kind::FAMILY,
     kind::SESSION,
@@ -86,8 +87,9 @@ pub(super) fn unindexed(
     SEARCH_ORDER.iter().filter(is_searched).flat_map(|kind| ranges(id, subject, *kind)).collect()
 }
 
-/// Returns the sources to search with the subject index. Records of a family or session are found
-/// through that root.
+/// Returns the indexes and key ranges in which to search for a subject's rows, when the index by
+/// subject is available. The records of a family or session are found later, through that family or
+/// session.
 pub(super) fn indexed(id: &TenantId, subject: &SubjectId, is_erasure: bool) -> Vec<RowSource> {
     let name = subject.as_str();
     let index_source =
@@ -97,8 +99,9 @@ pub(super) fn indexed(id: &TenantId, subject: &SubjectId, is_erasure: bool) -> V
         // An erasure changes none of these rows.
         kind::REVOCATION | kind::PREDICATE | kind::TRACKED if is_erasure => Vec::new(),
         kind::EXPIRY if !is_erasure => Vec::new(),
-        // Search the family index before the subject index. The sweep may move a family from the
-        // former to the latter during the scan, so the opposite order could miss it.
+        // Search the regular family index first, and the index by subject second. During the scan,
+        // the sweep may move an ended family from the first index to the second. A search in the
+        // opposite order could miss that family.
         kind::FAMILY => {
             let family_index = keys::family_index(id, keys::index::SUBJECT, &[name]);
             vec![RowSource::Index(family_index), index_source(kind::FAMILY)]
@@ -112,7 +115,8 @@ pub(super) fn indexed(id: &TenantId, subject: &SubjectId, is_erasure: bool) -> V
         | kind::REDIS_KEY
         | kind::TRACKED
         | kind::EXPIRY => vec![index_source(*kind)],
-        // The other kinds are keyed by subject, or have few rows (`limits::PREDICATES_MAX`).
+        // The remaining row kinds need no index. Either their keys contain the subject, or they
+        // have few rows (`limits::PREDICATES_MAX`).
         other => ranges(id, subject, other).into_iter().map(RowSource::Rows).collect(),
     };
 
@@ -136,9 +140,9 @@ fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
             masks.map(|mask| range(keys::cutoff(id, mask, names))).collect()
         }
         kind::EXPIRY => vec![keys::all(kind::EXPIRY)],
-        // This range covers the whole tenant. A kind that the table of row kinds declares as
-        // `named` needs its own arm, because every row in its range is treated as the subject's
-        // without a check.
+        // For all other row kinds, scan the whole tenant. A kind that the table of row kinds
+        // declares as `named` must not get here. Its rows are assumed to belong to the subject
+        // without a check, so it needs a match arm with a narrower range.
         other => vec![keys::tenant_range(other, id)],
     }
 }

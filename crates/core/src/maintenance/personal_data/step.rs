@@ -20,7 +20,7 @@ pub(super) struct StepBudget {
 }
 
 impl StepBudget {
-    /// Creates a budget for up to `rows_max` rows. The first row is always admitted.
+    /// Creates a budget for up to `rows_max` rows. A step may always process at least one row.
     pub(super) fn new(rows_max: usize) -> Self {
         let rows_max = rows_max.min(limits::SWEEP_ROWS_MAX as usize);
         Self { rows_max, rows: Cell::new(0), bytes: Cell::new(0) }
@@ -80,7 +80,7 @@ impl RowCursor {
     /// Creates a cursor over a range within one kind, starting after the key `after`.
     pub(super) fn new(range: KeyRange, after: Option<&[u8]>) -> Self {
         let (begin, to) = range;
-        // The larger a kind's rows can be, the fewer of them are read ahead.
+        // Read fewer rows at a time for row kinds whose rows can be large.
         let page_rows = match begin[0] {
             kind::FEED | kind::RECORD | kind::REDIS_KEY => 3,
             kind::FAMILY | kind::SESSION => 8,

@@ -12,10 +12,12 @@ use crate::maintenance::dispatch;
 use crate::rows::keys;
 use crate::tables::RowsResult;
 
-/// A step ends once it has found this many bytes of the subject's rows.
+/// One step of an erasure stops once the subject's rows that it has found add up to this many
+/// bytes.
 const STEP_BYTES_MAX: usize = 1 << 20;
 
-/// Erases the next rows of one source. Returns their number and the next cursor.
+/// Erases the subject's data from the next batch of rows in the current key range. Returns the
+/// number of erased rows, and the cursor at which to continue.
 pub(super) fn erase(
     ctx: &mut Context<'_>,
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
@@ -49,7 +51,7 @@ pub(super) fn erase(
         erased += u32::from(erase_row(ctx, row, cutoff)?);
     }
 
-    // Continue within this source if it has more rows, and otherwise with the next source.
+    // Continue in the current key range if it has more rows, and otherwise in the next key range.
     let next = match resume_after {
         Some(key) => Some(SubjectCursor { source, after: Some(key.to_vec()), after_record: None }),
         None => (usize::from(source) + 1 < sources.len())

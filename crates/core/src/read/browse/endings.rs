@@ -15,7 +15,7 @@ use crate::rows::keys::{self, kind};
 use crate::tables::ReadTables;
 use crate::tenant::Tenant;
 
-/// The maximum number of changes listed per command.
+/// The maximum number of revocations that a listing includes from any single command.
 const CHANGES_MAX: usize = 16;
 
 /// A revocation or a suspension.
@@ -32,8 +32,9 @@ pub struct Ending {
 pub enum EndingTarget {
     /// One login.
     Login(Box<FamilyView>),
-    /// All logins that match the criteria, apart from the listed exceptions. Depending on
-    /// [`RevokedBy::cause`], only one matching session or access token may be affected.
+    /// All logins that match the criteria, apart from the listed exceptions. This variant is also
+    /// used if only a single session or access token was revoked, which [`RevokedBy::cause`] then
+    /// shows.
     Matching(Box<Criteria>, Except),
 }
 
@@ -103,8 +104,8 @@ fn ending_from_change(
     (position, at): (Position, UnixMs),
     change: Change,
 ) -> Result<Option<Ending>, Error> {
-    // List a login only if it was revoked at this position. A sweep also writes to the feed, but
-    // only for logins that an earlier revocation has already ended.
+    // List a login only if the command at this position is what revoked it. This excludes the feed
+    // entries that a sweep writes for logins which an earlier revocation has already ended.
     let revoked_at_position = |refusal: &Option<Refusal>| match refusal {
         Some(Refusal::Revoked(by)) if by.position == position => Some(by.clone()),
         _ => None,
@@ -169,7 +170,8 @@ pub fn suspensions(
         endings.push(Ending::new(decode_row::<Suspended>(row)?.by(), matching));
     }
 
-    // The cursor is the key of the extra row, without the tenant's prefix.
+    // If the scan found a row beyond this page, that row's key without the tenant's prefix is the
+    // cursor of the next page.
     Ok((endings, rows.get(rows_max).map(|(key, _)| key[first.len()..].to_vec())))
 }
 

@@ -20,8 +20,8 @@ impl NameSearch {
     #[must_use]
     pub fn for_subjects(id: &TenantId, prefix: &str) -> [Self; 2] {
         let mut sessions = keys::session_index(id, SessionIndex::BySubject, "");
-        // Remove the length prefix of the empty subject, which leaves the prefix of the whole
-        // index.
+        // The key above ends with the two-byte length of an empty subject. Remove those bytes to
+        // get the prefix that all keys of the session index share.
         sessions.truncate(sessions.len() - size_of::<u16>());
         [keys::family_index(id, index::SUBJECT, &[]), sessions]
             .map(|index_key| Self::new(index_key, prefix))
@@ -31,7 +31,7 @@ impl NameSearch {
         Self { from: Some(index.clone()), index, prefix: prefix.into() }
     }
 
-    /// Whether no name is left.
+    /// Returns whether the search has finished.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.from.is_none()
@@ -61,8 +61,9 @@ impl NameSearch {
             return Ok(Some(name.to_owned()));
         }
 
-        // Seek to the prefix among the names of this length. If the name already sorts after the
-        // prefix, no further name of this length can match, so continue with the next length.
+        // The name doesn't match. Names are sorted by length first. If this name sorts before the
+        // search prefix, seek to the prefix among names of the same length. Otherwise no more names
+        // of this length can match, so seek among names that are one byte longer.
         let len = text.len() + usize::from(text > prefix);
         self.from = Some(key(len.max(prefix.len()), prefix));
         Ok(None)
