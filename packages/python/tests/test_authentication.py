@@ -42,7 +42,7 @@ def test_client_certificate_authenticates_the_caller(
     guarded_nodes.expect("access", "grant", name, "auth-server", "--certificate", name)
     tls = jeton.Tls(home / "pki/ca.pem", home / name / "cert.pem", home / name / "key.pem")
 
-    # Python 3.13 and later verify certificates this strictly by default.
+    # Enable strict certificate verification, which is the default from Python 3.13 on.
     strict = tls.context()
     strict.verify_flags |= ssl.VERIFY_X509_STRICT
 

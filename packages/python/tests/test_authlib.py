@@ -34,7 +34,7 @@ DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 WEB = ("web", "s")
 APP = ("app", "")
 NO_REFRESH_CLIENT = ("brief", "s")
-"""Three clients: confidential, public, and without refresh tokens."""
+"""Credentials of three OAuth clients: confidential, public, and one without refresh tokens."""
 Answer = tuple[int, dict[str, Any]]
 
 
@@ -115,7 +115,9 @@ def test_introspection_describes_a_token(server: Server) -> None:
     assert server.expect("/introspect", WEB, token=token["refresh_token"])["sub"] == "alice"
 
 
-def test_a_code_without_a_refresh_token_is_exchanged_once(server: Server) -> None:
+def test_code_is_exchanged_only_once_even_if_the_client_gets_no_refresh_token(
+    server: Server,
+) -> None:
     form = {
         "grant_type": "authorization_code",
         "code": server.authorize(NO_REFRESH_CLIENT, "alice")["code"],
@@ -153,7 +155,7 @@ def test_scopes_may_be_narrowed_and_not_widened(server: Server) -> None:
     assert server.refresh(token["refresh_token"], NO_REFRESH_CLIENT)[0] == 400
 
 
-def test_grant_without_rotation_keeps_the_refresh_token(nodes: Cluster) -> None:
+def test_refresh_token_stays_valid_if_authlib_issues_no_successor(nodes: Cluster) -> None:
     user = SimpleNamespace(id="frank")
     client = SimpleNamespace(get_client_id=lambda: "web")
     request: Any = SimpleNamespace(
@@ -232,7 +234,7 @@ def test_concurrent_uses_of_an_assertion_succeed_once(server: Server) -> None:
 
 
 @pytest.mark.parametrize(("iat", "sent"), [(1_000, 1_000_000), (None, 0), ("1000", 0), (-1, 0)])
-def test_an_assertion_is_checked_with_its_time_of_issue(iat: object, sent: int) -> None:
+def test_valid_iat_of_a_client_assertion_is_sent_to_the_cluster(iat: object, sent: int) -> None:
     fresh = {"seen_once": v1("SeenOnceResponse")(position=1)}
     with FakeNode(lambda _: fresh) as node, jeton.sync.Client(node.endpoint) as client:
         method: Any = SimpleNamespace(store=Store(client.tenant("acme"), load_user=str), leeway=60)
@@ -266,7 +268,7 @@ def test_device_grant_is_pending_until_the_user_decides(server: Server) -> None:
 
 
 @pytest.mark.parametrize("client", [APP, NO_REFRESH_CLIENT], ids=["with refresh token", "without"])
-def test_device_login_ignores_revocations_before_approval(
+def test_device_login_is_unaffected_by_a_revocation_before_the_user_approves_it(
     server: Server, nodes: Cluster, client: tuple[str, str]
 ) -> None:
     revoke = ("revoke", "--tenant", "acme", "--subject", "dave")
@@ -286,7 +288,9 @@ def test_device_login_ignores_revocations_before_approval(
         )
 
 
-def test_a_logout_ends_a_login_without_a_refresh_token(server: Server, nodes: Cluster) -> None:
+def test_revoking_a_subject_revokes_an_access_token_that_has_no_refresh_token(
+    server: Server, nodes: Cluster
+) -> None:
     token = server.log_in("erin", NO_REFRESH_CLIENT)
     nodes.expect("revoke", "--tenant", "acme", "--subject", "erin")
     assert not server.is_active(token["access_token"])

@@ -84,7 +84,7 @@ def test_concurrent_responses_reach_their_callers(harness: Harness) -> None:
             assert node.messages <= 3, "what was ready together has to travel together"
 
 
-def test_callers_of_one_process_share_a_request(harness: Harness) -> None:
+def test_concurrent_refreshes_of_one_token_in_one_process_share_a_request(harness: Harness) -> None:
     token = jeton.RefreshToken._from_parts(bytes(4), 1, FAMILY, 0, bytes(32), bytes(16))
 
     began: list[None] = []
@@ -119,7 +119,7 @@ def test_callers_of_one_process_share_a_request(harness: Harness) -> None:
         assert sum(operation.HasField("rotate") for operation in node.operations) == 1
 
 
-def test_a_response_without_an_outcome_is_malformed() -> None:
+def test_response_with_neither_result_nor_refusal_raises_protocol_error() -> None:
     with (
         FakeNode(lambda request: {request.WhichOneof("request"): {}}) as node,
         Client(node.endpoint) as client,
@@ -140,7 +140,7 @@ def test_an_unknown_field_of_a_result_is_skipped() -> None:
     assert slot.answer == b"ok"
 
 
-def test_a_client_outlives_its_event_loop() -> None:
+def test_client_works_in_a_new_event_loop_after_its_first_loop_has_ended() -> None:
     with FakeNode() as node:
         client = jeton.Client(node.endpoint)
         acme = client.tenant("acme")
@@ -162,7 +162,7 @@ def test_a_client_outlives_its_event_loop() -> None:
         assert node.streams == 3
 
 
-def test_connecting_needs_no_thread_of_the_event_loop() -> None:
+def test_client_connects_while_the_default_executor_has_no_free_thread() -> None:
     async def scenario(endpoint: str) -> None:
         loop = asyncio.get_running_loop()
         end = threading.Event()
@@ -192,7 +192,7 @@ def test_client_works_with_uvloop() -> None:
 
 
 def test_an_idle_connection_answers_pings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a waiting caller, the background thread must read the connection."""
+    """While no call is in flight, the background thread must read and answer the node's pings."""
     monkeypatch.setattr(blocking, "_IDLE_POLL_INTERVAL", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         host, port = listener.getsockname()
@@ -216,7 +216,9 @@ def test_an_idle_connection_answers_pings(monkeypatch: pytest.MonkeyPatch) -> No
         link.close()
 
 
-def test_retry_keeps_its_request_id_and_reports_its_age(harness: Harness, two_nodes: Any) -> None:
+def test_retry_repeats_the_request_id_and_reports_the_time_since_the_first_attempt(
+    harness: Harness, two_nodes: Any
+) -> None:
     unknown = failure(UNAVAILABLE, "OUTCOME_UNKNOWN", retry_after_ms=30)
     two_nodes[0].answer = two_nodes[1].answer = in_sequence(unknown, unknown, respond_deleted)
     response = delete_record_at(harness, [node.endpoint for node in two_nodes])
@@ -236,7 +238,7 @@ def test_retry_keeps_its_request_id_and_reports_its_age(harness: Harness, two_no
     )
 
 
-def test_retry_respects_the_requested_delay(harness: Harness) -> None:
+def test_retry_waits_for_the_delay_that_an_overloaded_node_requests(harness: Harness) -> None:
     overloaded = failure(
         grpc.StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED", retry_after_ms=250, not_executed=True
     )
@@ -290,7 +292,7 @@ def test_client_fails_over_from_a_silent_node(
     assert len(names) >= 2 and len(set(names)) == 1
 
 
-def test_single_attempt_timeout_also_triggers_failover(
+def test_call_that_times_out_without_a_retry_makes_the_next_call_use_another_node(
     harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use_endpoints_in_order(monkeypatch)
@@ -308,7 +310,9 @@ def test_single_attempt_timeout_also_triggers_failover(
     assert (len(two_nodes[0].operations), len(two_nodes[1].operations)) == (1, 1)
 
 
-def test_calls_shorter_than_the_handshake_eventually_connect(harness: Harness) -> None:
+def test_client_eventually_connects_even_if_each_call_times_out_during_the_handshake(
+    harness: Harness,
+) -> None:
     async def scenario(endpoint: str) -> None:
         client = harness.client(endpoint)
         acme = client.tenant("acme")
@@ -332,7 +336,9 @@ def test_calls_shorter_than_the_handshake_eventually_connect(harness: Harness) -
         harness.run(scenario(node.endpoint))
 
 
-def test_an_idle_connection_to_a_dead_node_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connection_is_closed_if_the_node_stops_answering_pings(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(blocking, "_IDLE_POLL_INTERVAL", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         host, port = listener.getsockname()
@@ -371,7 +377,7 @@ def test_unreachable_cluster_raises_unavailable(harness: Harness) -> None:
     assert time.monotonic() - began < 3
 
 
-def test_node_without_a_cluster_is_skipped(
+def test_client_tries_the_next_node_if_a_node_rejects_its_stream_as_unavailable(
     harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use_endpoints_in_order(monkeypatch)
@@ -381,7 +387,9 @@ def test_node_without_a_cluster_is_skipped(
     assert not two_nodes[0].operations
 
 
-def test_a_refused_client_receives_the_reason(harness: Harness) -> None:
+def test_authentication_failure_raises_denied_with_the_message_from_the_node(
+    harness: Harness,
+) -> None:
     with FakeNode() as node:
         node.refuses = grpc.StatusCode.UNAUTHENTICATED, "who are you?"
         with pytest.raises(jeton.Denied, match="who are you"):
@@ -404,7 +412,9 @@ def test_redirect_to_a_configured_leader_skips_backoff(
     assert (len(two_nodes[0].operations), len(two_nodes[1].operations)) == (1, 1)
 
 
-def test_leader_hint_is_followed_only_to_a_member(harness: Harness, two_nodes: Any) -> None:
+def test_redirect_to_a_leader_is_followed_only_if_the_address_is_a_cluster_member(
+    harness: Harness, two_nodes: Any
+) -> None:
     first, second = two_nodes
     second.answer = respond_deleted
     first.answer = in_sequence(redirect_to_leader(second.endpoint), respond_deleted)
@@ -443,7 +453,7 @@ def test_oversized_request_is_rejected_locally(harness: Harness) -> None:
         assert node.streams == 1
 
 
-def test_large_messages_pass_both_ways(harness: Harness) -> None:
+def test_large_payloads_can_be_sent_and_received(harness: Harness) -> None:
     payload = bytes(range(256)) * 8_000
 
     def answer(operation: Any) -> Any:
@@ -467,7 +477,7 @@ def test_large_messages_pass_both_ways(harness: Harness) -> None:
         harness.run(scenario(node.endpoint))
 
 
-def test_connection_established_after_close_is_closed(
+def test_connection_is_dropped_if_the_client_was_closed_while_connecting(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(endpoint: str) -> None:
@@ -522,7 +532,7 @@ def test_request_carries_the_current_trace_context(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("exact", [False, True])
-def test_a_revocation_counts_records_and_redis_keys(exact: bool) -> None:
+def test_revoke_where_reports_the_numbers_of_matching_records_and_redis_keys(exact: bool) -> None:
     count = v1("MatchCount")(
         families=1, sessions=2, exact=exact, records=3, redis_keys=4, others_exact=not exact
     )

@@ -65,14 +65,14 @@ async def examples(
                 await closing
 
 
-def test_the_first_program_prints_what_the_page_shows(
+def test_first_example_in_the_client_manual_prints_the_documented_output(
     endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     exec(blocks(CLIENT_PAGE)[0].replace("127.0.0.1:7401", endpoint), {})
     assert capsys.readouterr().out == blocks(CLIENT_PAGE, "text")[0]
 
 
-def test_the_example_of_the_package_works(
+def test_example_in_the_package_readme_runs(
     endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     exec(blocks("packages/python/README.md")[0].replace("127.0.0.1:7401", endpoint), {})
@@ -87,7 +87,7 @@ async def token_endpoint(**form: str) -> dict[str, Any]:
     return {"access_token": f"new for {form['refresh_token']}", "expires_in": 600}
 
 
-def test_remaining_examples_of_the_client_page_run(
+def test_examples_after_the_first_in_the_client_manual_run(
     endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -122,7 +122,7 @@ def test_remaining_examples_of_the_client_page_run(
         ("docs/frameworks/python-sessions.md", "fastapi"),
     ],
 )
-def test_the_set_up_of_a_framework_works(
+def test_documented_setup_example_of_each_framework_runs(
     page: str, framework: str, endpoint: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pytest.importorskip(framework)

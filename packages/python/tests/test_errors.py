@@ -70,7 +70,9 @@ def test_error_names_the_invalid_argument() -> None:
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_mistaken_revocations_fail_only_on_a_strict_tenant(nodes: Cluster) -> None:
+def test_suspicious_revocation_arguments_raise_an_error_only_on_a_strict_tenant(
+    nodes: Cluster,
+) -> None:
     naive = datetime.fromisoformat("2020-01-01")
     calls: list[Any] = [
         lambda tenant: tenant.revoke_where(subject="mia", created_before=600),
@@ -89,7 +91,9 @@ def test_mistaken_revocations_fail_only_on_a_strict_tenant(nodes: Cluster) -> No
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_an_expiry_in_the_wrong_unit_still_revokes(nodes: Cluster) -> None:
+def test_access_token_is_revoked_even_if_its_expiry_is_given_in_the_wrong_unit(
+    nodes: Cluster,
+) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme").strict()
         claims = [jeton.Claims(jti="early", client="web", position=acme.position())]
@@ -116,7 +120,7 @@ def test_malformed_token_stops_a_transaction_only_if_its_branch_runs(nodes: Clus
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_validate_checks_only_a_binding_that_is_given(nodes: Cluster) -> None:
+def test_validate_checks_the_key_binding_only_if_the_caller_passes_one(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         token = acme.create_family("bound", "web", binding=jeton.Binding(jkt="a")).token
@@ -127,7 +131,7 @@ def test_validate_checks_only_a_binding_that_is_given(nodes: Cluster) -> None:
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_a_transaction_takes_generators(nodes: Cluster) -> None:
+def test_transact_accepts_iterators_for_its_conditions_and_steps(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         login = acme.create_family("generated", "web")
@@ -152,7 +156,7 @@ def test_strict_tenant_rejects_a_request_id_on_a_transaction_step(nodes: Cluster
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_using_the_dead_field_as_a_boolean_warns(nodes: Cluster) -> None:
+def test_testing_the_dead_attribute_of_a_family_or_session_for_truth_warns(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         acme.create_session("flagged", "flora")
@@ -173,7 +177,7 @@ def test_using_the_dead_field_as_a_boolean_warns(nodes: Cluster) -> None:
                 assert not ended.dead
 
 
-def test_missing_attribute_of_a_refusal_reports_the_cause() -> None:
+def test_reading_a_token_from_a_refusal_raises_an_error_with_the_refusal_message() -> None:
     refusal = jeton.Refusal(jeton.RefusalCode.NOT_FOUND, "there is no such tenant")
     with pytest.raises(AttributeError, match=r"no token, .*: there is no such tenant"):
         refusal.token  # noqa: B018
@@ -236,7 +240,7 @@ def test_client_works_in_several_event_loops_at_once() -> None:
         assert node.streams == loops
 
 
-def test_log_out_all_users_never_recommends_whole_tenant() -> None:
+def test_log_out_all_users_on_an_old_node_advises_an_upgrade_and_not_whole_tenant() -> None:
     violations = [{"field": "whole_tenant", "description": "must be set"}]
     old_node = failure(grpc.StatusCode.INVALID_ARGUMENT, "INVALID_REQUEST", violations=violations)
     with (

@@ -3,7 +3,8 @@
 The test cases for token validation are in `conformance/adapters/guards.json`.
 """
 
-# FastAPI evaluates annotations at runtime, so this module does not postpone them.
+# This module omits `from __future__ import annotations`, because FastAPI evaluates annotations at
+# runtime.
 import asyncio
 import json
 import time
@@ -169,8 +170,9 @@ def test_signing_keys_are_refetched_and_stay_cached_during_an_outage(
         keys = Keys(fetch)
         assert await subject(keys, issuer.sign())
 
-        # The issuer withdraws its key. The key is still accepted at minute 1, because it is cached,
-        # and at minute 6, because the fetch fails.
+        # The issuer withdraws its signing key. At minute 1, the key is still accepted because it is
+        # cached. At minute 6, the cache has expired, but the key is accepted because refetching the
+        # keys fails.
         published = {"keys": []}
         for minutes in (1, 6):
             assert await subject(keys, issuer.sign()), minutes
@@ -196,7 +198,9 @@ def test_signing_keys_are_refetched_and_stay_cached_during_an_outage(
     asyncio.run(scenario())
 
 
-def test_concurrent_requests_refresh_once(nodes: Cluster, issuer: Issuer) -> None:
+def test_concurrent_requests_with_the_same_cookie_cause_only_one_token_refresh(
+    nodes: Cluster, issuer: Issuer
+) -> None:
     async def scenario() -> None:
         clients = [jeton.Client(endpoint) for endpoint in nodes.endpoints[:2]]
         first = jeton.unwrap(await clients[0].tenant("acme").create_family("dave", "web"))
@@ -263,7 +267,7 @@ def test_concurrent_requests_refresh_once(nodes: Cluster, issuer: Issuer) -> Non
     asyncio.run(scenario())
 
 
-def test_slow_refresh_completes_despite_lease_loss_and_wait_timeout(
+def test_guard_finishes_a_slow_refresh_even_after_its_lease_and_timeout_expire(
     nodes: Cluster, issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jeton.fastapi.guard._REFRESH_TIMEOUT", 5.0)

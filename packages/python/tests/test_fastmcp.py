@@ -90,7 +90,9 @@ def test_two_processes_return_the_same_successor_token(
             assert "alice" in call(second, token).text
 
 
-def test_logins_outlast_a_restart_and_a_change_of_replica(nodes: Cluster, tmp_path: Path) -> None:
+def test_login_stays_valid_after_a_server_restart_and_on_another_replica(
+    nodes: Cluster, tmp_path: Path
+) -> None:
     port = free_port()
     address = f"http://127.0.0.1:{port}"
     log = tmp_path / "log"
@@ -115,7 +117,9 @@ def test_logins_outlast_a_restart_and_a_change_of_replica(nodes: Cluster, tmp_pa
             assert "bob" in call(web, log_in(web, client, "bob")).text
 
 
-def test_replicas_present_each_upstream_token_once(nodes: Cluster) -> None:
+def test_replicas_never_send_the_same_refresh_token_to_the_upstream_server_twice(
+    nodes: Cluster,
+) -> None:
     presented: list[str] = []
 
     def rotating(path: str, body: bytes) -> bytes:
@@ -126,7 +130,8 @@ def test_replicas_present_each_upstream_token_once(nodes: Cluster) -> None:
 
     with answering(rotating) as other:
         shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
-        # With this threshold, each request refreshes the upstream token.
+        # The expiry threshold exceeds the upstream token's lifetime, so each request refreshes that
+        # token.
         one, two = (
             replica(*shared, token_expiry_threshold_seconds=7200).http_app(stateless_http=True)
             for _ in range(2)

@@ -18,7 +18,9 @@ def refused(answer: object) -> RefusalCode:
     return answer.code
 
 
-def test_a_code_that_is_consumed_may_keep_its_value(harness: Harness, nodes: Cluster) -> None:
+def test_code_consumed_with_keep_value_is_readable_but_cannot_be_consumed_again(
+    harness: Harness, nodes: Cluster
+) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         code = name("code")
         assert await acme.put_record("code", code, b"x", lifetime=60)

@@ -96,7 +96,7 @@ def test_flow_control_delays_sending() -> None:
     assert body == message(bytes(100_000)) + message(b"later")
 
 
-def test_goaway_marks_later_streams_as_not_executed() -> None:
+def test_goaway_marks_streams_above_its_last_stream_id_as_not_executed() -> None:
     connection, first = connection_with_stream()
     second = RecordingSink()
     connection.open("/y", second)

@@ -100,7 +100,9 @@ def test_rejected_watcher_backs_off_exponentially(harness: Harness) -> None:
         harness.run(scenario())
 
 
-def test_a_rejected_key_is_an_error_and_a_view_keeps_trying(harness: Harness) -> None:
+def test_rejected_credentials_raise_denied_while_the_view_keeps_reconnecting(
+    harness: Harness,
+) -> None:
     async def scenario() -> None:
         async with harness.client(node.endpoint) as client:
             acme = client.tenant("acme")
@@ -126,7 +128,9 @@ def event(until_ms: int | None = None, **change: Any) -> bytes:
 
 
 @pytest.mark.parametrize("unknown", ["message", "change", "suspended", "resumed"])
-def test_view_never_skips_an_unknown_change(harness: Harness, unknown: str) -> None:
+def test_view_stays_stale_if_it_receives_an_unknown_type_of_change(
+    harness: Harness, unknown: str
+) -> None:
     async def scenario() -> None:
         async with harness.client(node.endpoint) as client:
             view = client.tenant("acme").view()
@@ -140,7 +144,7 @@ def test_view_never_skips_an_unknown_change(harness: Harness, unknown: str) -> N
         harness.run(scenario())
 
 
-def test_view_expires_entries_by_the_cluster_clock(
+def test_view_drops_expired_revocations_by_the_cluster_clock_and_not_the_local_clock(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jeton.view._PRUNE_INTERVAL", 0.0)
@@ -174,7 +178,9 @@ def test_view_loads_but_stays_stale_during_a_revocation_sweep(harness: Harness) 
         harness.run(scenario())
 
 
-def test_view_accepts_no_token_older_than_its_retained_revocations(harness: Harness) -> None:
+def test_view_cannot_accept_a_token_issued_before_the_retained_revocation_history(
+    harness: Harness,
+) -> None:
     async def scenario() -> None:
         async with harness.client(node.endpoint) as client:
             view = client.tenant("acme").view(on_stale="allow")
@@ -209,7 +215,9 @@ def test_watch_with_none_as_its_cursor_warns_once(
         asyncio.run(scenario())
 
 
-def test_a_snapshot_arrives_though_its_node_ends_the_watch(harness: Harness) -> None:
+def test_watcher_returns_its_snapshot_even_if_the_node_then_closes_the_stream(
+    harness: Harness,
+) -> None:
     async def scenario() -> None:
         async with harness.client(node.endpoint) as client:
             watcher = client.tenant("acme").watch(snapshot=True)
@@ -227,7 +235,7 @@ def test_a_snapshot_arrives_though_its_node_ends_the_watch(harness: Harness) -> 
         harness.run(scenario())
 
 
-def test_a_snapshot_arrives_though_a_caller_was_interrupted() -> None:
+def test_watcher_returns_its_snapshot_on_the_next_call_after_a_cancelled_call() -> None:
     answers = threading.Event()
 
     def wait(_: grpc.ServicerContext) -> None:

@@ -143,7 +143,7 @@ async def stored_expiry(store: JetonStore, key: str) -> datetime | None:
     return jeton.unwrap(found).expires_at
 
 
-def test_delete_works_during_key_rotation(nodes: Cluster) -> None:
+def test_delete_removes_a_value_that_is_being_reencrypted_concurrently(nodes: Cluster) -> None:
     async def scenario(replicas: list[JetonStore]) -> None:
         tenant = replicas[0]._tenant
         old = jeton.OpaqueToken().expose()
@@ -154,7 +154,7 @@ def test_delete_works_during_key_rotation(nodes: Cluster) -> None:
 
         async def end(key: str) -> None:
             moving = asyncio.create_task(after.get(key))
-            # Race the deletion against the re-encryption.
+            # Vary the delay, so that `delete` races with the re-encryption that `get` has started.
             await asyncio.sleep(int(key) / 10_000)
             assert await after.delete(key)
             await moving
@@ -166,7 +166,9 @@ def test_delete_works_during_key_rotation(nodes: Cluster) -> None:
     run_scenario(nodes, scenario)
 
 
-def test_get_works_while_replicas_disagree_on_the_newest_key(nodes: Cluster) -> None:
+def test_get_finds_a_value_while_replicas_list_their_encryption_keys_in_opposite_order(
+    nodes: Cluster,
+) -> None:
     async def scenario(replicas: list[JetonStore]) -> None:
         tenant = replicas[0]._tenant
         old = jeton.OpaqueToken().expose()
@@ -185,7 +187,7 @@ def test_get_works_while_replicas_disagree_on_the_newest_key(nodes: Cluster) -> 
     run_scenario(nodes, scenario)
 
 
-def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
+def test_stored_values_stay_readable_while_the_encryption_key_is_rotated(nodes: Cluster) -> None:
     tenant = jeton.OpaqueToken().expose()[:16].lower().strip("-_")
     nodes.expect("tenant", "create", f"kv-{tenant}")
     old = jeton.OpaqueToken().expose()
@@ -222,7 +224,9 @@ def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
     asyncio.run(run())
 
 
-def test_two_applications_share_a_tenant(nodes: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_applications_with_different_encryption_keys_keep_separate_values_in_one_tenant(
+    nodes: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
     nodes.expect("tenant", "create", "two-applications")
 
     async def run() -> None:
@@ -264,8 +268,8 @@ def test_slow_request_cannot_undo_a_revocation(nodes: Cluster, keys: list[bytes]
                 with pytest.raises(jeton.Refused):
                     await store.put(key, {}, ttl=60)
 
-            # Other requests can write the revoked keys again. The slow request can write them only
-            # after it has read them again.
+            # A new request, in its own task, can write a revoked entry again. This task read the
+            # entries before the revocation, so it can write an entry only after reading it again.
             await asyncio.create_task(store.put("k", {"new": 1}))
             assert await store.get("l") is None
 

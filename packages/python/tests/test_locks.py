@@ -65,7 +65,9 @@ def test_refused_acquire_reports_the_lock_holder(harness: Harness, nodes: Cluste
     run_scenario(harness, nodes, scenario)
 
 
-def test_wait_longer_than_the_ttl_still_acquires_the_lock(harness: Harness, nodes: Cluster) -> None:
+def test_caller_acquires_a_lock_after_waiting_for_longer_than_its_lease_ttl(
+    harness: Harness, nodes: Cluster
+) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         lock = name("lock")
         first = unwrap(await acme.acquire(lock))
@@ -91,7 +93,7 @@ def test_wait_longer_than_the_ttl_still_acquires_the_lock(harness: Harness, node
 def test_a_lease_is_renewed_for_as_long_as_it_is_held(harness: Harness, nodes: Cluster) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         lock = name("lock")
-        # The TTL allows for slow disks, because renewals wait for fsync.
+        # Use a generous TTL, because each renewal waits for an fsync, and the disk may be slow.
         async with acme.lock(lock, ttl=3) as lease:
             until = time.monotonic() + 4
             while time.monotonic() < until:
@@ -125,7 +127,7 @@ def test_a_block_is_interrupted_when_its_lease_is_lost(private_nodes: Cluster) -
     asyncio.run(scenario())
 
 
-def test_failed_release_does_not_fail_finished_work(
+def test_leaving_a_lock_block_raises_no_error_if_the_release_times_out(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jeton.locks._CLEANUP_TIMEOUT", 0.5)
@@ -152,7 +154,9 @@ def test_blocking_lock_raises_lease_lost_on_exit(nodes: Cluster) -> None:
             assert not lease.is_held
 
 
-def test_result_is_published_if_the_lease_expired_only_locally(nodes: Cluster) -> None:
+def test_single_flight_shares_its_result_if_the_lease_expired_only_by_the_local_clock(
+    nodes: Cluster,
+) -> None:
     def work(lease: Any) -> bytes:
         lease._inner._until = 0.0
         return b"first"
@@ -265,7 +269,9 @@ def test_many_processes_share_one_upstream_token(harness: Harness, nodes: Cluste
     harness.run(scenario())
 
 
-def test_token_near_expiry_is_refreshed_once(harness: Harness, nodes: Cluster) -> None:
+def test_concurrent_vaults_refresh_a_nearly_expired_token_only_once(
+    harness: Harness, nodes: Cluster
+) -> None:
     async def scenario() -> None:
         key = secrets.token_bytes(32)
         host = name("git-host")

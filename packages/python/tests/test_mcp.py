@@ -60,7 +60,7 @@ def test_login_is_valid_on_all_replicas(replicas: Replicas) -> None:
     assert call(replicas[0], {"access_token": "nobody's"}).status_code == 401
 
 
-def test_login_request_is_decided_once(replicas: Replicas) -> None:
+def test_denied_authorization_request_cannot_be_approved_afterwards(replicas: Replicas) -> None:
     one, other = replicas
     client = register(one)
     login = Login(one, client)
@@ -85,7 +85,9 @@ def test_revocation_is_in_force_at_all_replicas(replicas: Replicas) -> None:
         assert post(other, "/token", client, **form).json()["error"] == "invalid_grant"
 
 
-def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
+def test_client_registration_stays_readable_while_the_encryption_key_is_rotated(
+    nodes: Cluster,
+) -> None:
     old, new, name = (jeton.OpaqueToken().expose() for _ in range(3))
 
     async def run() -> None:
@@ -99,7 +101,8 @@ def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
             with pytest.raises(jeton.SealError):
                 await late.get_client(name)
             found = await between.get_client(name)
-            # Reading the client re-encrypted it, so the new key alone is enough.
+            # Reading the client's registration re-encrypted it, so the new key alone can decrypt
+            # it.
             assert found is not None and await late.get_client(name) == found
 
     asyncio.run(run())

@@ -130,6 +130,6 @@ def test_unknown_enum_value_decodes_as_unspecified() -> None:
     assert own.Refusal.decode(b"\x08\x63").code is own.RefusalCode.UNSPECIFIED
 
 
-def test_the_generated_file_is_fresh() -> None:
+def test_generated_protobuf_code_is_up_to_date() -> None:
     script = Path(__file__).parent.parent / "generate"
     subprocess.run([sys.executable, str(script), "--check"], check=True)

@@ -66,7 +66,9 @@ def test_node_is_selected_by_latency_and_leadership(
     assert node_selector.choose(current, leader) == chosen
 
 
-def test_partial_measurements_do_not_switch_nodes(two_nodes: NodePair) -> None:
+def test_client_keeps_its_node_while_the_latency_of_that_node_is_being_measured(
+    two_nodes: NodePair,
+) -> None:
     two_nodes[0].distance = 0.5
     slow, quick = (Address.parse(node.endpoint) for node in two_nodes)
     node_selector = node_selector_for(slow, quick)
@@ -76,7 +78,9 @@ def test_partial_measurements_do_not_switch_nodes(two_nodes: NodePair) -> None:
     assert node_selector.choose(slow, quick) == slow
 
 
-def test_unready_and_failed_nodes_have_no_latency(two_nodes: NodePair) -> None:
+def test_selector_does_not_switch_to_a_node_that_is_not_ready_or_has_failed(
+    two_nodes: NodePair,
+) -> None:
     two_nodes[0].is_ready = False
     unready, ready = (Address.parse(node.endpoint) for node in two_nodes)
     node_selector = node_selector_for(unready, ready)
@@ -88,7 +92,9 @@ def test_unready_and_failed_nodes_have_no_latency(two_nodes: NodePair) -> None:
     assert [node.statuses for node in two_nodes] == [1, 3]
 
 
-def test_sole_endpoint_is_measured_only_while_another_node_is_in_use(two_nodes: NodePair) -> None:
+def test_latency_of_a_sole_endpoint_is_measured_only_while_the_client_uses_another_node(
+    two_nodes: NodePair,
+) -> None:
     only = Address.parse(two_nodes[0].endpoint)
     node_selector = node_selector_for(only)
     for current, statuses in ((only, 0), (MEMBER, 3)):
@@ -96,7 +102,7 @@ def test_sole_endpoint_is_measured_only_while_another_node_is_in_use(two_nodes: 
         assert two_nodes[0].statuses == statuses
 
 
-def test_a_near_leader_gets_the_calls_and_new_watches(
+def test_client_sends_calls_and_new_watches_to_the_leader_if_its_latency_is_low(
     harness: Harness, two_nodes: NodePair
 ) -> None:
     async def scenario() -> None:
@@ -113,7 +119,7 @@ def test_a_near_leader_gets_the_calls_and_new_watches(
     harness.run(scenario())
 
 
-def test_prefer_leader_uses_a_distant_discovered_leader(
+def test_prefer_leader_uses_the_leader_even_if_it_is_distant_and_not_configured(
     harness: Harness, two_nodes: NodePair
 ) -> None:
     two_nodes[0].leader = two_nodes[1].leader = two_nodes[1].endpoint

@@ -34,7 +34,9 @@ def name(what: str) -> str:
     return f"{what}-{secrets.token_hex(8)}"
 
 
-def test_a_hundred_callers_get_the_identical_successor(harness: Harness, nodes: Cluster) -> None:
+def test_hundred_concurrent_refreshes_of_one_token_get_the_same_successor(
+    harness: Harness, nodes: Cluster
+) -> None:
     async def scenario() -> None:
         clients = [harness.client(nodes.endpoints) for _ in range(5)]
         tenants = [client.tenant("acme") for client in clients]
@@ -451,7 +453,7 @@ def test_blocking_client_has_all_methods(nodes: Cluster) -> None:
         assert list(acme.list_sessions(alice)) == []
 
 
-def test_login_retried_with_an_idempotency_key_evicts_nothing(
+def test_login_retried_with_an_idempotency_key_counts_only_once_towards_the_cap(
     nodes: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Client(nodes.endpoints) as client:

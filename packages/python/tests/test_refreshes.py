@@ -137,7 +137,7 @@ def test_asgi_middleware_replays_only_matching_requests(nodes: Cluster, logins: 
     loop.close()
 
 
-def test_token_path_is_relative_to_the_root_path(logins: Logins) -> None:
+def test_middleware_matches_the_token_endpoint_under_the_asgi_root_path(logins: Logins) -> None:
     """The middleware finds the token endpoint even if a proxy or mount prefixes its path."""
     requested = []
 
@@ -163,7 +163,9 @@ def threads(nodes: Cluster) -> Iterator[jeton.sync.Client]:
         yield client
 
 
-def test_wsgi_middleware_refreshes_once(threads: jeton.sync.Client, logins: Logins) -> None:
+def test_wsgi_middleware_calls_the_token_endpoint_once_per_refresh_token(
+    threads: jeton.sync.Client, logins: Logins
+) -> None:
     app = jeton.wsgi.RefreshOnce(
         logins.wsgi, threads.tenant("acme"), logins.authenticate, grace=1.5
     )
@@ -182,7 +184,9 @@ def test_wsgi_middleware_refreshes_once(threads: jeton.sync.Client, logins: Logi
         assert logins.refreshed == before + 1
 
 
-def test_answer_refresh_replays_the_response(threads: jeton.sync.Client) -> None:
+def test_answer_refresh_returns_the_stored_response_for_the_same_token_and_client(
+    threads: jeton.sync.Client,
+) -> None:
     acme = threads.tenant("acme")
     token = jeton.OpaqueToken().expose()
     assert acme.answer_refresh(token, "web", lambda: None) is None

@@ -71,7 +71,7 @@ def test_token_with_a_lone_surrogate_is_invalid() -> None:
             jeton.tokens.parse_token(text)
 
 
-def test_tokens_are_equal_by_their_text_and_kind() -> None:
+def test_tokens_are_equal_only_if_their_text_and_class_are_equal() -> None:
     assert (
         jeton.OpaqueToken(SECRET_TEXT)
         == jeton.OpaqueToken(SECRET_TEXT)

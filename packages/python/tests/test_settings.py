@@ -59,7 +59,7 @@ def test_an_api_key_never_travels_in_clear() -> None:
     assert "letters" not in f"{client!r} {client._core.settings!r}"
 
 
-def test_pasted_api_key_is_normalized(tmp_path: Path) -> None:
+def test_whitespace_quotes_and_bearer_prefix_are_stripped_from_an_api_key(tmp_path: Path) -> None:
     for pasted in ("jkey_k", "jkey_k\n", "\ufeffjkey_k\r\n", '"jkey_k"', "Bearer jkey_k"):
         (tmp_path / "key").write_text(pasted, "utf-8")
         for client in (Client(api_key=pasted), Client(api_key_file=tmp_path / "key")):
@@ -69,7 +69,7 @@ def test_pasted_api_key_is_normalized(tmp_path: Path) -> None:
         assert invalid_fields(api_key=other) == ["api_key"]
 
 
-def test_invalid_files_are_reported(tmp_path: Path) -> None:
+def test_missing_or_invalid_tls_and_api_key_files_raise_invalid_request(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("no certificate")
     text = str(tmp_path / "text")
     missing = str(tmp_path / "missing")
@@ -126,7 +126,7 @@ def test_request_id_must_have_sixteen_bytes() -> None:
 
 
 @pytest.mark.parametrize("missing", ["", 0])
-def test_an_empty_criterion_revokes_nobody(missing: Any) -> None:
+def test_revoke_where_rejects_an_empty_subject(missing: Any) -> None:
     acme = Client("127.0.0.1:1", timeout=0.1).tenant("acme")
     with pytest.raises(jeton.InvalidRequest, match="subject must be text"):
         acme.revoke_where(subject=missing, client="web")

@@ -145,7 +145,9 @@ def test_hanging_refresh_does_not_block_other_callers(
     ],
     ids=["empty", "no number", "huge", "no JSON"],
 )
-def test_malformed_response_loses_no_token(fake_store: Any, odd: dict[str, Any]) -> None:
+def test_vault_stores_the_tokens_of_a_response_whose_other_fields_are_malformed(
+    fake_store: Any, odd: dict[str, Any]
+) -> None:
     def refresh(old: jeton.Grant | None) -> dict[str, Any]:
         return {"access_token": "a1", "refresh_token": "r1", "scope": "all", **odd}
 
@@ -158,7 +160,7 @@ def test_malformed_response_loses_no_token(fake_store: Any, odd: dict[str, Any])
             assert grant.expires_at is None
 
 
-def test_unsaved_grant_outlives_its_vault_object(
+def test_tokens_that_one_vault_failed_to_save_are_available_to_a_new_vault_object(
     harness: Harness, fake_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jeton.vault._SAVE_TIMEOUT", 0.1)
@@ -172,7 +174,7 @@ def test_unsaved_grant_outlives_its_vault_object(
         async with harness.client(fake_store.endpoint) as client:
             acme = client.tenant("acme")
             await acme.vault(KEY).put("host", EXPIRED_GRANT)
-            # The node stops responding to updates, so the refreshed grant cannot be stored.
+            # The node stops responding to updates, so the refreshed tokens cannot be stored.
             fake_store.on_update_record = lambda _: None
             with pytest.raises(jeton.RefreshFailed):
                 await acme.vault(KEY).get("host", refresh)
@@ -184,20 +186,20 @@ def test_unsaved_grant_outlives_its_vault_object(
     harness.run(scenario())
 
 
-def test_vault_accepts_key_or_keys_as_keyword() -> None:
+def test_vault_constructor_accepts_keys_as_an_alias_of_the_key_argument() -> None:
     acme = jeton.Client().tenant("acme")
     vaults = jeton.Vault(acme, key=KEY, margin=5), jeton.Vault(acme, keys=[KEY], margin=5)
     assert {vault._digest("host") for vault in vaults} == {acme.vault(KEY)._digest("host")}
 
 
-def test_grant_accepts_a_datetime_as_its_expiry() -> None:
+def test_vault_tokens_accept_a_datetime_as_their_expiry() -> None:
     ends = datetime(2030, 1, 2, tzinfo=timezone.utc)
     assert jeton.Grant({"access_token": "a1", "expires_at": ends}).expires_at == ends
     local = ends.astimezone().replace(tzinfo=None)
     assert jeton.Grant({"access_token": "a1", "expires_at": local}).expires_at == ends
 
 
-def test_unsaved_grant_is_attached_to_the_error(
+def test_refreshed_tokens_that_cannot_be_saved_are_attached_to_the_error(
     fake_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> bytes:
@@ -213,7 +215,7 @@ def test_unsaved_grant_is_attached_to_the_error(
 
 
 @pytest.mark.parametrize("step", ["acquire", "put_record", "release"])
-def test_timeout_of_put_covers_all_its_requests(
+def test_vault_put_respects_its_timeout_whichever_of_its_requests_hangs(
     harness: Harness, fake_store: Any, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     async def scenario() -> None:

@@ -90,7 +90,7 @@ def test_process_exit_during_a_refresh_loses_no_token(
             assert vault.get(name, refresh).access_token == "a2" and upstream.newest == "r1"
 
 
-def test_a_key_is_replaced_while_processes_refresh(
+def test_rotating_the_vault_key_during_concurrent_refreshes_reuses_no_spent_token(
     client: jeton.sync.Client, rounds: Callable[[int, int], int]
 ) -> None:
     acme = client.tenant("acme")
@@ -105,7 +105,8 @@ def test_a_key_is_replaced_while_processes_refresh(
 
         acme.vault(keys).get(name, refresh)
 
-    # Each phase of the key rotation lists the keys of the callers that refresh concurrently.
+    # Each item is one phase of an encryption key rotation. It lists the `key` argument of each
+    # caller that refreshes concurrently in that phase.
     phases: list[list[Any]] = [
         [KEY, [KEY, new_key]],
         [[KEY, new_key], [new_key, KEY]],
@@ -126,7 +127,7 @@ def test_a_key_is_replaced_while_processes_refresh(
                 get([new_key, KEY], name)
 
 
-def test_an_entry_ends_with_its_owner(
+def test_vault_entry_ends_when_one_of_its_roots_is_revoked(
     client: jeton.sync.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Shorten the time for which a failed refresh is cached.

@@ -54,7 +54,7 @@ def test_every_revocation_arrives_once_and_in_order(harness: Harness, nodes: Clu
     run_scenario(harness, nodes, scenario)
 
 
-def test_resuming_from_a_snapshot_event_loads_a_new_snapshot(
+def test_watch_resumed_from_an_event_inside_a_snapshot_loads_a_new_snapshot(
     harness: Harness, nodes: Cluster
 ) -> None:
     async def scenario(acme: jeton.Tenant) -> None:

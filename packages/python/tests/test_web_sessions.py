@@ -250,7 +250,7 @@ def test_concurrent_session_changes_are_merged(site: Site) -> None:
     assert user(site.visit("/me", browser)) == "bob" and user(site.visit("/me", planted)) is None
 
 
-def test_key_rotation_cannot_undo_a_logout(nodes: Cluster) -> None:
+def test_django_cycle_key_cannot_restore_a_session_after_a_logout(nodes: Cluster) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         django_app(client.tenant("acme"))
         from jeton.django import SessionStore
@@ -262,7 +262,7 @@ def test_key_rotation_cannot_undo_a_logout(nodes: Cluster) -> None:
         assert {other[SESSION_KEY] for other in others} == {"alice"}
 
         for other in others:
-            # Several requests from one page may rotate the key concurrently.
+            # Several requests from one page may rotate the session key concurrently.
             other.cycle_key()
 
         session = others[0]
@@ -275,7 +275,9 @@ def test_key_rotation_cannot_undo_a_logout(nodes: Cluster) -> None:
 
 
 @pytest.mark.parametrize("was_replaced", [False, True])
-def test_key_rotation_cannot_undo_a_revocation(nodes: Cluster, was_replaced: bool) -> None:
+def test_django_cycle_key_cannot_restore_a_session_of_a_revoked_subject(
+    nodes: Cluster, was_replaced: bool
+) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         django_app(client.tenant("acme"))
         from jeton.django import SessionStore
@@ -305,7 +307,9 @@ def test_log_out_ends_all_web_sessions(site: Site, nodes: Cluster) -> None:
 
 
 @pytest.mark.parametrize("action", ["logout", "leave", "me"])
-def test_only_a_logout_ends_a_suspended_session(site: Site, nodes: Cluster, action: str) -> None:
+def test_suspended_session_works_again_after_resume_unless_the_user_logged_out(
+    site: Site, nodes: Cluster, action: str
+) -> None:
     browser: dict[str, str] = {}
     name = jeton.OpaqueToken().expose()
     site.visit(f"/login?as={name}", browser)
@@ -317,7 +321,7 @@ def test_only_a_logout_ends_a_suspended_session(site: Site, nodes: Cluster, acti
     assert user(site.visit("/me", browser)) == (name if action == "me" else None)
 
 
-def test_a_cookie_of_flask_follows_its_settings(nodes: Cluster) -> None:
+def test_flask_session_cookie_has_the_configured_attributes(nodes: Cluster) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         app = flask_app(client.tenant("acme"))
         app.config.update(SESSION_COOKIE_SECURE=True, SESSION_COOKIE_PARTITIONED=True)

@@ -16,7 +16,8 @@ LIFETIME_MAX = 400 * 86_400
 def accepted(result: T | Refusal | Superseded) -> T | None:
     """Returns a successful result, or None if the adapter should respond with `invalid_grant`.
 
-    Raises `Refused` if a cluster limit was reached, because signing in again would not help.
+    Raises `Refused` if a cluster limit was reached. `invalid_grant` would make the user sign in
+    again, which would not help in that case.
     """
     if isinstance(result, Refusal) and result.code is RefusalCode.LIMIT_REACHED:
         raise Refused(result)

@@ -55,8 +55,8 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
             lease = unwrap(await tenant.acquire(f"fastmcp/{digest(token_id).hex()}", wait=TIMEOUT))
             before = storage_timeout.set(max(60.0, tenant._timeout_seconds(None)))
             try:
-                # Do not interrupt the block if the lease is lost, because that would lose the new
-                # upstream token.
+                # Do not interrupt the caller's `async with` block if the lease is lost. The block
+                # refreshes the upstream token, and an interruption would lose the new token.
                 yield
             finally:
                 storage_timeout.reset(before)

@@ -78,14 +78,18 @@ class PresentedRefresh:
         return f"refresh/{digest(self.secret).hex()}"
 
     def result(self, response: Mapping[str, Any]) -> bytes:
-        """Serializes a response together with the client, key and scope that it belongs to."""
+        """Serializes a token response with the request's client, key thumbprint and scope."""
         key = {"key": self.key} if self.key else {}
         request = {} if self.asked is None else {"asked": self.asked}
         value = {"client": self.client, **key, **request, "answer": dict(response)}
         return json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=str).encode()
 
     def stored_response(self, result: bytes) -> Answer | None:
-        """Returns the stored response, or None if client, key, scope or resource differ."""
+        """Returns the token response that `result` stores.
+
+        Returns None if the response was issued for a different client, proof-of-possession key,
+        scope or resource than this request has.
+        """
         stored = json.loads(result)
         is_same_client = (stored["client"], stored.get("key", "")) == (self.client, self.key)
         is_same_scope = self.asked is None or stored.get("asked", self.asked) == self.asked
@@ -154,8 +158,9 @@ class Refreshes:
                 await give_back(lease)
 
         core = self._tenant._core
-        # With asyncio, shield the refresh from cancellation. A blocking caller cannot be cancelled,
-        # so run its refresh on its own thread, whose thread-local state it may need.
+        # With asyncio, run the refresh in a task that continues if the caller is cancelled. A
+        # blocking caller cannot be cancelled, so run the refresh on the caller's thread, because
+        # the callback may need that thread's local state.
         return await (
             core.state.shelter.run(refresh_and_publish, inf)
             if core.runtime.loop()
@@ -165,9 +170,9 @@ class Refreshes:
     async def respond(
         self, presented: PresentedRefresh, endpoint: Callable[[], Awaitable[tuple[int, bytes]]]
     ) -> Response | None:
-        """Handles an HTTP refresh.
+        """Handles an HTTP refresh request, and returns the response to send.
 
-        Returns None if `endpoint` ran and its response should be sent.
+        Returns None if this call ran `endpoint`. The caller then sends the endpoint's own response.
         """
         was_endpoint_called = False
 

@@ -28,7 +28,10 @@ KEY_BYTES = 32
 _TAG_BYTES = 16
 _WRAP_BYTES = NONCE_BYTES + KEY_BYTES + _TAG_BYTES
 OPENERS_MAX = 9
-"""Maximum number of secrets that can decrypt a record: one for its key, and one per index key."""
+"""Maximum number of secrets that can each decrypt a record's value.
+
+The limit allows one secret for the record's lookup key, and one for each of its index keys.
+"""
 
 _CHACHA_CONSTANTS = struct.unpack("<4I", b"expand 32-byte k")
 _UINT32_MASK = (1 << 32) - 1
@@ -40,7 +43,7 @@ def random_bytes(size: int) -> bytes:
 
 
 def derive(secret: bytes, context: bytes, info: bytes) -> bytes:
-    """HKDF-SHA256 (RFC 5869) of 32 bytes."""
+    """Derives a 32-byte key with HKDF-SHA256 (RFC 5869)."""
     return hmac.digest(hmac.digest(context, secret, "sha256"), info + b"\x01", "sha256")
 
 
@@ -93,7 +96,7 @@ def _strip_version(seal: bytes, version: int) -> bytes:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Seal:
-    """Encryption parameters for a token's successor or a single flight's result."""
+    """Encrypts and decrypts a token's successor, or a result of `Tenant.single_flight`."""
 
     version: int
     key: bytes
@@ -109,19 +112,28 @@ class Seal:
 
 
 def native(tenant: str, family: bytes, generation: int, client: str, secret: bytes) -> Seal:
-    """Returns the cipher for a native token's successor, keyed by the presented token's secret."""
+    """Returns the cipher that encrypts a native token's successor.
+
+    The encryption key is derived from `secret`, the secret part of the presented token.
+    """
     context = text(tenant) + family + generation.to_bytes(8, "big")
     return Seal(1, derive(secret, context, b"jeton/seal/1"), context + text(client))
 
 
 def opaque(tenant: str, digest: bytes, client: str, presented: bytes) -> Seal:
-    """Returns the cipher for an opaque token's successor, keyed by the presented token."""
+    """Returns the cipher that encrypts an opaque token's successor.
+
+    The encryption key is derived from the presented token.
+    """
     context = text(tenant) + digest
     return Seal(2, derive(presented, context, b"jeton/seal/2"), context + text(client))
 
 
 def flight(tenant: str, lock: str, fence: int, secret: bytes) -> Seal:
-    """Returns the seal for a single flight's result, keyed by the flight's secret."""
+    """Returns the cipher that encrypts a result of `Tenant.single_flight`.
+
+    The encryption key is derived from `secret`, which all callers that share the result know.
+    """
     context = text(tenant) + text(lock)
     return Seal(1, derive(secret, context, b"jeton/flight/1"), context + fence.to_bytes(8, "big"))
 
@@ -149,7 +161,8 @@ def open_record(context: bytes, opener: bytes, sealed: bytes) -> bytes:
     if len(rest) < 1 + wrapped_keys_size + NONCE_BYTES + _TAG_BYTES:
         raise SealError(f"the sealed value is too short: it has {len(sealed)} bytes")
 
-    # Try each encrypted copy of the data key, because the copies do not identify their secrets.
+    # The data key is stored once for each secret that may decrypt the record. The copies are not
+    # labelled, so try this secret on each copy.
     key = derive(opener, context, b"jeton/record/1")
     for offset in range(1, 1 + wrapped_keys_size, _WRAP_BYTES):
         try:

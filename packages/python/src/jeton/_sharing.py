@@ -17,7 +17,7 @@ T = TypeVar("T")
 class _InFlightCall:
     done: Signal
     results: list[Any] = field(default_factory=list)
-    """A list that holds the call's single result after success, and is empty otherwise."""
+    """Empty until the call succeeds. The list then holds the call's result as its only item."""
 
 
 class Sharing:

@@ -22,7 +22,7 @@ from jeton.errors import DeadlineExceeded
 T = TypeVar("T")
 
 _unfinished: set[Signal] = set()
-"""Completion signals of all shielded work in this process."""
+"""One signal for each piece of work that a `Shelter` is running, set when that work ends."""
 
 
 class Shelter:
@@ -67,8 +67,8 @@ class Shelter:
         try:
             await done.wait(seconds)
         finally:
-            # Cancelling succeeds only if the work has no result yet. The work itself continues, and
-            # passes its result to `late`.
+            # Cancel the future `outcome`, which succeeds only if the work has no result yet. In
+            # that case, the work keeps running, and passes its result to the callback `late`.
             is_late = outcome.cancel()
 
         if is_late:
@@ -80,7 +80,7 @@ class Shelter:
         return outcome.result()
 
     async def settle(self) -> None:
-        """Waits for all shielded work, for at most `SHUTDOWN_TIMEOUT`."""
+        """Waits until all work started by `run` has ended, for at most `SHUTDOWN_TIMEOUT`."""
         end = monotonic() + SHUTDOWN_TIMEOUT
         while (remaining := end - monotonic()) > 0 and (unfinished := list(self._unfinished)):
             await unfinished[0].wait(remaining)
@@ -98,7 +98,10 @@ def defer_sigterm() -> None:
 
 
 def _terminate(number: int, _: object) -> None:
-    """Terminates the process after shielded work finishes, or immediately on a second signal."""
+    """Handles SIGTERM: terminates the process once no `Shelter` is running any work.
+
+    A second SIGTERM terminates the process immediately.
+    """
     global _is_terminating
     if _unfinished and not _is_terminating:
         _is_terminating = True
@@ -116,7 +119,10 @@ def _terminate_later() -> None:
 
 
 def forked() -> None:
-    """Forgets the parent's shielded work after a fork, so that the child does not wait for it."""
+    """Clears the set of unfinished work in a forked child process.
+
+    That work runs only in the parent process, so the child must not wait for it.
+    """
     global _is_terminating
     _unfinished.clear()
     _is_terminating = False

@@ -9,7 +9,8 @@ removals by concurrent requests are preserved.
  root    the user: "log out everywhere" ends their sessions, too
 ```
 
-The cookie changes whenever the user does, which prevents session fixation.
+The session gets a new cookie whenever its user ID changes, such as at a login, which prevents
+session fixation.
 """
 
 from __future__ import annotations
@@ -49,8 +50,8 @@ class Session:
 class Values(dict[str, Any]):
     """The application's session dictionary.
 
-    The flag `is_logged_out` records a logout. The contents alone cannot show a logout, because a
-    suspended session is loaded as an empty dictionary.
+    The flag `is_logged_out` records a logout. An empty dictionary does not prove a logout, because
+    a suspended session is also loaded as an empty dictionary.
     """
 
     def __init__(
@@ -70,7 +71,7 @@ class Values(dict[str, Any]):
         super().clear()
 
     def pop(self, name: str, /, *default: Any) -> Any:
-        """Removes a value. Removing the user logs them out."""
+        """Removes a value from the session. Removing the user's ID logs the user out."""
         self.is_logged_out |= name == self._user
         return super().pop(name, *default)
 
@@ -104,7 +105,10 @@ class Sessions:
     async def change(
         self, session: Session, parts: Parts, user: str, lifetime: Seconds | None = None
     ) -> Session | None:
-        """Merges a request's changes into the stored session. Returns None if it has ended."""
+        """Merges a request's changes into the stored session.
+
+        Returns the merged session, or None if the session has ended.
+        """
         old = session.parts
         removed = old.keys() - parts.keys()
         changed = {name: text for name, text in parts.items() if old.get(name) != text}
@@ -128,10 +132,11 @@ class Sessions:
         return unwrap(await self._tenant.delete_record(_KIND, id)).existed
 
     async def replace(self, id: str, user: str) -> bool:
-        """Deletes a session whose ID is being replaced. Returns False if it had already ended.
+        """Deletes a session's old record when the session gets a new ID.
 
-        If a concurrent request has just replaced the same ID, this call also returns True, unless
-        `user` has been revoked since.
+        Returns whether the caller may continue the session under the new ID. The result is False if
+        the session had already ended. If the record is missing only because a concurrent request
+        has just replaced the same ID, the result is True, unless `user` has been revoked since.
         """
         step = self._tenant.step
         done = await self._tenant.transact(
@@ -153,13 +158,14 @@ class Sessions:
     ) -> str | None:
         """Saves a request's changes, and returns the cookie value to set.
 
-        An empty string deletes the cookie, and None leaves it unchanged. With `renew`, the cookie
-        is also returned if only the session's values changed.
+        Returns an empty string if the cookie must be deleted, and None if no cookie needs to be
+        sent. With `renew`, any change to the session's values returns the cookie, even though the
+        session ID stays the same.
         """
         if (session := values.read) is None:
             if values.cookie and (parts or values.is_logged_out):
-                # The cookie's session was not found, but it may only be suspended. Delete it, so
-                # that it does not come back when the suspension is lifted.
+                # The cookie's session was not found, but a suspended session is not found either.
+                # Delete the session, so that it does not come back when a suspension is lifted.
                 await self.end(values.cookie)
             return (await self.create(parts, user)).id if parts else None
         if not parts:
@@ -192,5 +198,5 @@ class Sessions:
 
 
 def subject_of(user: object) -> str:
-    """Converts a user ID, which may be 0, to a subject. None becomes an empty string."""
+    """Converts a user ID to a subject. None becomes "", but the number 0 is a valid ID."""
     return "" if user is None else str(user)

@@ -133,7 +133,8 @@ def _replay_messages(messages: list[Message], rest: Receive) -> Receive:
 async def _block_forever() -> Message:
     """An ASGI `receive` function that never returns, so the endpoint sees no client disconnect.
 
-    The endpoint must finish the refresh, because the client's retry needs the response.
+    The endpoint must finish the refresh even if the client has disconnected, because the client's
+    retry needs the response.
     """
     gone: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
     return await gone

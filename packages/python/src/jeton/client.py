@@ -39,7 +39,7 @@ class State:
         self.views: weakref.WeakSet[RevocationView] = weakref.WeakSet()
 
     async def finish(self) -> None:
-        """Waits for shielded work, and then closes all connections."""
+        """Waits for work that must finish, such as saving a token, then closes all connections."""
         try:
             await self.shelter.settle()
         except BaseException:
@@ -105,7 +105,7 @@ class Core:
         await self.state.router.connect(monotonic() + self.settings.timeout)
 
     async def close(self) -> None:
-        """Waits for shielded work, and then closes all connections."""
+        """Waits for work that must finish, such as saving a token, then closes all connections."""
         current_state = self.state
         self._is_closed = True
         for loop, state in list(self.states.items()):

@@ -7,7 +7,8 @@ JETON_SESSIONS = Client("127.0.0.1:7401").tenant("default").strict()
 ```
 
 Sessions end with `logout`, and with `tenant.log_out(subject)`, where the subject is the user's
-primary key. A request that began before can't restore them: Django responds with 400.
+primary key. A request that is still running at the logout can't write the session back: Django
+responds to that request with 400.
 """
 
 from __future__ import annotations
@@ -36,7 +37,8 @@ class SessionStore(SessionBase):
         self._missing_key: str | None = None
         """The session key that `load` did not find.
 
-        `delete` still needs the key, because the session may only be suspended.
+        `delete` still needs the key, because `load` does not find suspended sessions, and a logout
+        must delete those, too.
         """
 
     def load(self) -> dict[str, Any]:

@@ -74,7 +74,8 @@ def encoded(text: str, field: str = "text") -> bytes:
 def as_bytes(value: str | bytes, field: str) -> bytes:
     """Converts a buffer or a string to bytes. Raises `InvalidRequest` for other types."""
     try:
-        # `memoryview` rejects integers, which `bytes` would turn into zero bytes.
+        # Convert through `memoryview`, which rejects integers. `bytes(3)` would silently return
+        # three null bytes.
         return encoded(value, field) if isinstance(value, str) else bytes(memoryview(value))
     except TypeError:
         raise mistyped(field, value, "bytes or a str") from None

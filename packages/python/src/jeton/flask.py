@@ -27,9 +27,10 @@ class JetonSessions(SessionInterface):
     app.session_interface = JetonSessions(Client("127.0.0.1:7401").tenant("default").strict())
     ```
 
-    Clear it to log out: a request that began earlier can't restore it. Cookies follow the settings
-    `SESSION_COOKIE_…`. A session ends when it was not used for `PERMANENT_SESSION_LIFETIME`, and
-    with the browser unless it is `permanent`.
+    Call `session.clear()` to log the user out. A request that is still running at the logout can't
+    write the session back. Cookies follow the settings `SESSION_COOKIE_…`. A session ends when it
+    was not used for `PERMANENT_SESSION_LIFETIME`. Unless the session is `permanent`, its cookie
+    also expires when the browser closes.
     """
 
     def __init__(self, tenant: Tenant, *, user: str = "user_id") -> None:

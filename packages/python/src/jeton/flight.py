@@ -1,7 +1,7 @@
 """Single flight across processes: one caller does the work, and shares the result.
 
-The cluster passes the result on and can't read it: it is sealed under a secret that only these
-callers know, for example the expired token that all of them hold.
+The cluster delivers the result to the waiting callers, but can't read it. The result is encrypted
+with a secret that only the callers know, for example the expired token that all of them hold.
 """
 
 from __future__ import annotations
@@ -28,12 +28,15 @@ _PUBLISH_TIMEOUT = 600.0
 
 @dataclass(frozen=True, slots=True)
 class Landed:
-    """The result of a single flight."""
+    """The result of `Tenant.single_flight`, which one caller computed for all callers."""
 
     result: bytes = field(repr=False)
     """The bytes that the work function returned."""
     fence: int
-    """The flight's fencing token. Pass it as `after` to request a newer result."""
+    """The fencing token of the lease under which the result was computed.
+
+    Pass it as `after` to `Tenant.single_flight` to request a newer result.
+    """
     shared: bool
     """Whether the result came from another caller's work function."""
 
@@ -82,7 +85,7 @@ async def join(
 ) -> Landed | Lease:
     """Returns another caller's result, or a lease if this caller must do the work.
 
-    The holder of the lease must call `land` or release the lease.
+    The holder of the lease must either publish a result with `land`, or release the lease.
     """
     deadline = monotonic() + timeout
 
@@ -121,7 +124,7 @@ async def join(
 async def await_landing(
     tenant: Tenant, lock: str, secret: bytes, after: int, wait: float, deadline: float
 ) -> Landed | None:
-    """Waits for a result whose fence is greater than `after`.
+    """Waits until a lock holder with a fence greater than `after` publishes a result.
 
     Returns None on timeout, or if no caller is computing a result.
     """
@@ -152,8 +155,9 @@ async def land(
 ) -> Error | None:
     """Publishes a result for the waiting callers, and releases the lock in the same step.
 
-    Errors are returned instead of raised, because the result stays valid for this caller. After
-    `timeout`, publishing continues in the background, with the lock still held.
+    If publishing fails, the error is returned instead of raised, because this caller can still use
+    its own result. After `timeout`, publishing continues in the background, with the lock still
+    held.
     """
     sealed = sealing.flight(tenant.name, lease.lock, lease.fence, secret).close(result)
     request = m.PublishRequest(

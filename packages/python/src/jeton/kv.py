@@ -14,10 +14,11 @@ The cluster sees neither keys nor values:
 ```
 
 The store also writes one empty, encrypted record. A process that cannot decrypt that record knows
-that its key is wrong.
+that its encryption key is wrong.
 
-A slow request must not recreate a revoked value. So each write carries the position at which its
-task read the value, and the cluster refuses the write if the tenant was revoked since.
+A slow request must not recreate a revoked value. So each write carries the log position at which
+the same asyncio task read the value, and the cluster refuses the write if the tenant was revoked
+since.
 """
 
 from __future__ import annotations
@@ -53,9 +54,12 @@ _KIND = "kv"
 VALUE_BYTES_MAX = 256 * 1024
 """Maximum size of a value after encryption."""
 _READS_MAX = 1_000
-"""Maximum number of read positions remembered per task."""
+"""Maximum number of records per asyncio task for which the last read's log position is kept."""
 _LOOKUPS_MAX = 100
-"""Maximum attempts to read a value that other processes keep re-encrypting with other keys."""
+"""Maximum number of attempts to read a value while processes disagree on the encryption key.
+
+Each process re-encrypts the value with its own first key, which moves the value to another record.
+"""
 _KEY_MISMATCH_MESSAGE = (
     "values that were stored with another key: give the same key everywhere, or [new, old]"
 )
@@ -84,9 +88,9 @@ class JetonStore(AsyncKeyValue):
         To rotate the key, pass a list: the first key encrypts, and all keys decrypt. The store does
         not close the tenant's client.
 
-        If the tenant has values under another key, the store only logs a warning, because they may
-        belong to another application. If `application` is set and its values use another key, calls
-        raise `SealError`.
+        If the tenant holds values that were encrypted with a different key, the store only logs a
+        warning, because those values may belong to another application. If you set `application`,
+        and that application's values were encrypted with a different key, calls raise `SealError`.
         """
         secrets = documents.secrets(key)
         self.default_collection = default_collection
@@ -138,7 +142,8 @@ class JetonStore(AsyncKeyValue):
         self, collection: str | None, key: str, reads: dict[bytes, int], lookups: int = 1
     ) -> tuple[dict[str, Any] | None, float | None]:
         await self._verify_key()
-        # List the record key and decryption secret for each encryption key, newest first.
+        # The value is stored in a different record for each encryption key. List each record's
+        # lookup key and decryption secret, starting with the newest encryption key.
         locations = list(zip(self._digests(collection, key), self._record_secrets, strict=True))
         reads.pop(locations[0][0], None)
         for record_key, opener in locations:
@@ -168,8 +173,9 @@ class JetonStore(AsyncKeyValue):
             return value, remaining
 
         if len(locations) > 1:
-            # Another process may have re-encrypted the value between the reads, which changes its
-            # record key. Check all record keys atomically, in a transaction with a no-op step.
+            # Between the reads above, another process may have re-encrypted the value, and so moved
+            # it to a record that was already read. Use a transaction's conditions to check that all
+            # the records are absent at the same moment. The transaction's only step does nothing.
             absent = [When.record_absent(_KIND, record_key) for record_key, _ in locations]
             nothing = self._tenant.step.delete_record(_KIND, "no record has this key")
             if not await self._transact(nothing, when=absent):
@@ -195,8 +201,9 @@ class JetonStore(AsyncKeyValue):
     async def delete(self, key: str, *, collection: str | None = None) -> bool:
         """Deletes a value. Returns whether there was one."""
         await self._verify_key()
-        # Each encryption key gives the value a different record key. Delete all these records in
-        # one transaction, because another process may be re-encrypting the value.
+        # The value is stored in a different record for each encryption key. Delete all these
+        # records in one transaction, because another process may be moving the value from one
+        # record to another.
         locations = self._digests(collection, key)
         removals = (self._tenant.step.delete_record(_KIND, record_key) for record_key in locations)
         return any(response.existed for response in await self._transact(*removals))
@@ -286,8 +293,8 @@ class JetonStore(AsyncKeyValue):
                 )
         elif record is None or not self._can_decrypt(record, self._record_secrets[:1]):
             # On first use or after key rotation, write the empty record that other processes
-            # decrypt to verify their key. Concurrent writes are harmless, because they store
-            # equivalent records.
+            # decrypt to verify their encryption key. Concurrent writes are harmless, because they
+            # store equivalent records.
             value = self._tenant.seal_value(_KIND, record_key, b"", self._record_secrets)
             version = None if record is None else record.version
             await self._tenant.put_record(
@@ -303,7 +310,10 @@ class JetonStore(AsyncKeyValue):
         return False
 
     def _digests(self, collection: str | None, key: str) -> list[bytes]:
-        """Returns a value's record key under each encryption key, newest first."""
+        """Returns the lookup keys of the records that may hold a value.
+
+        There is one record for each encryption key. The newest encryption key comes first.
+        """
         record_key = json.dumps([collection or self.default_collection, key], separators=(",", ":"))
         return [pepper.digest(record_key) for pepper in self._peppers]
 

@@ -38,8 +38,8 @@ TTL = 15.0
 """The default lease duration in seconds."""
 # The client treats a lease as expired after 96 % of its TTL, to allow for clock drift.
 _USABLE_TTL_FRACTION = 0.96
-# Each of these divisors derives a duration from the TTL. For example, a lease is renewed after a
-# third of its TTL.
+# A lease's TTL is divided by each of these numbers to get a duration. For example, a lease is
+# renewed after a third of its TTL.
 _RENEW_INTERVAL_DIVISOR = 3
 _BATCH_WINDOW_DIVISOR = 6
 _ATTEMPT_TIMEOUT_DIVISOR = 6
@@ -123,7 +123,7 @@ class Lease:
         return unwrap(result_or_refusal(response, lambda: True))
 
     def _extend(self, sent: float) -> None:
-        """Extends the lease from the time the renewal was sent, unless it has already expired."""
+        """Extends an unexpired lease, counting its TTL from the time the renewal was `sent`."""
         with self._lock:
             if self.is_held:
                 self._until = max(self._until, sent + self._ttl * _USABLE_TTL_FRACTION)
@@ -136,7 +136,8 @@ class Lease:
     async def _renew_before_use(self, timeout: float) -> bool:
         """Renews a lease whose acquisition was slow, and returns whether it is still held.
 
-        The client cannot tell when the cluster started such a lease, and so when it expires.
+        The cluster may have granted the lease at any time during the wait, so the client does not
+        know when the lease expires. A renewal gives the lease a known start time.
         """
         sent = uptime()
         if await _send_renewal([self], timeout):
@@ -191,8 +192,8 @@ class Keeper:
                 await wakeup.wait(pause)
         finally:
             with self._lock:
-                # Reset the flag only if no newer renewal loop has started. Each loop has its own
-                # `wakeup` signal.
+                # Reset `_is_running` only if no newer renewal loop has started. Each loop has its
+                # own `wakeup` signal.
                 if self._wakeup is wakeup:
                     self._is_running = False
 
@@ -212,10 +213,12 @@ class Keeper:
         if min(lease._renew_at for lease in held) <= now:
             tenants: dict[str, list[Lease]] = {}
             for lease in held:
-                # Also renew leases that are almost due, so that they share the request.
+                # Also renew the leases whose renewal is almost due, so that one request renews them
+                # all.
                 if lease._renew_at <= now + lease._ttl / _BATCH_WINDOW_DIVISOR:
-                    # Postpone the next renewal until the lease's expiry, so that it is not renewed
-                    # twice. `_renew` reschedules it when the request finishes.
+                    # Move `_renew_at` to the lease's expiry, so that no second renewal starts while
+                    # this renewal is in flight. `_renew` sets the real time when the request
+                    # finishes.
                     lease._renew_at = lease._until
                     tenants.setdefault(lease._tenant.name, []).append(lease)
             for leases in tenants.values():
@@ -232,7 +235,7 @@ class Keeper:
         try:
             lost = await _send_renewal(leases, max(0.001, timeout), attempt_timeout)
         except Error:
-            # Retry until the leases expire locally.
+            # The renewal failed. Keep retrying until the leases expire by this process's clock.
             for lease in leases:
                 lease._renew_at = uptime() + lease._ttl / _RETRY_DELAY_DIVISOR
         else:
@@ -301,9 +304,13 @@ async def acquire(
 async def _send_acquire(
     tenant: Tenant, request: m.AcquireRequest, wait: float, extra: float
 ) -> m.AcquireResponse:
-    """Sends an acquire request, and withdraws it on cancellation or an unknown outcome."""
+    """Sends a request to acquire a lock.
+
+    If the caller is cancelled, or the call fails with an unknown outcome, withdraws the request.
+    """
     request_id = sealing.random_bytes(16)
-    # Let one attempt last for the whole wait. Retrying earlier would not get the lock any sooner.
+    # The cluster responds only when it grants the lock or `wait` has passed. So add `wait` to the
+    # attempt's timeout: an earlier retry would not get the lock any sooner.
     attempt_timeout = wait + tenant._core.settings.attempt_timeout
     try:
         return await tenant._request(

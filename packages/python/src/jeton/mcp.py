@@ -108,15 +108,19 @@ class _ExchangedToken(sdk.RefreshToken):
 
 P = TypeVar("P", bound=sdk.OAuthAuthorizationServerProvider[Any, Any, Any])
 _leases: ContextVar[list[Lease]] = ContextVar("jeton.mcp")
-"""Holds the current request's lease between loading and exchanging its refresh token."""
+"""The current request's lease on the lock of its refresh token.
+
+The lease is acquired when the SDK loads the token, and kept here until the SDK exchanges the token.
+"""
 
 
 def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
     """Patches a provider to refresh each token once across replicas, and returns the provider.
 
     Requests with the same token, client and scope within `grace` get the same response. Later
-    requests reach the provider, which treats the spent token as stolen. FastMCP does that after a
-    minute. `JetonProvider` does not need this function.
+    requests reach the provider, which treats the spent token as stolen. FastMCP's provider treats a
+    spent token as stolen one minute after its rotation. `JetonProvider` does not need this
+    function.
     """
     tenant = tenant.strict()
     if hasattr(provider, "_get_refresh_lock"):
@@ -134,8 +138,9 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
             result = presented.stored_response(found)
             if result is None:
                 return None
-            # Report broad scopes, so that the SDK's scope check passes. `exchange_once` then
-            # compares the requested scopes with those of the first request.
+            # Give the token all scopes of the client and of the stored response, so that the SDK's
+            # scope check passes. `exchange_once` does the real check: it compares the requested
+            # scopes with the scopes of the request that first exchanged this token.
             scopes = f"{client.scope or ''} {result.get('scope') or ''}".split()
             return _ExchangedToken(
                 token=presented.token, client_id=presented.client, scopes=scopes, result=found
@@ -157,8 +162,8 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
     async def exchange_once(
         client: OAuthClientInformationFull, refresh_token: Any, scopes: list[str]
     ) -> OAuthToken:
-        # If the client requested no scope, the SDK passes the token's own list object. The SDK
-        # never passes the requested resource.
+        # If the client requested no scope, the SDK passes the list `refresh_token.scopes` itself,
+        # which `is` detects. The form has no `resource`, because the SDK never passes it.
         form = {} if scopes is refresh_token.scopes else {"scope": " ".join(scopes)}
         presented = PresentedRefresh(
             refresh_token.token, client.client_id or "", asked=canonical_scope(form)
@@ -243,7 +248,7 @@ class JetonProvider(
     def __repr__(self) -> str:
         return f"JetonProvider({self._tenant.name!r})"
 
-    # Clients.
+    # OAuth client registrations.
 
     async def get_client(self, client_id: str) -> OAuthClientInformationFull | None:
         """Returns a registered client, or None. Raises `SealError` if no key decrypts it."""
@@ -265,9 +270,9 @@ class JetonProvider(
         return OAuthClientInformationFull.model_validate(value)
 
     async def register_client(self, client_info: OAuthClientInformationFull) -> None:
-        """Stores a client until it is idle for too long.
+        """Stores an OAuth client's registration, which expires if unused for `client_idle`.
 
-        Raises `RegistrationError` without an ID.
+        Raises `RegistrationError` if `client_info` has no client ID.
         """
         if client_info.client_id is None:
             raise sdk.RegistrationError("invalid_client_metadata", "there is no client_id")
@@ -276,14 +281,14 @@ class JetonProvider(
         name = client_info.client_id
         unwrap(await self._put(_CLIENT_KIND, name, value, opener, idle=self._client_idle))
 
-    # Logins.
+    # Authorization requests that await the user's decision.
 
     async def authorize(
         self, client: OAuthClientInformationFull, params: AuthorizationParams
     ) -> str:
         """Stores an authorization request, and returns the URL of the login page."""
         name = OpaqueToken().expose()
-        # A client that names no scope requests all that it has registered for.
+        # If the request has no `scope`, use all scopes that the client has registered.
         scopes = (client.scope or "").split() if params.scopes is None else params.scopes
         login = LoginRequest(
             **{**params.model_dump(), "scopes": scopes},
@@ -358,7 +363,7 @@ class JetonProvider(
         consumed = await self._tenant.consume(_REQUEST_KIND, request)
         return None if accepted(consumed) is None else login
 
-    # Codes.
+    # Authorization codes.
 
     async def load_authorization_code(
         self, client: OAuthClientInformationFull, authorization_code: str
@@ -369,7 +374,8 @@ class JetonProvider(
         """
         code = authorization_code
         record = documents.result_or_none(await self._tenant.get_record(_CODE_KIND, code))
-        # An empty value means that the code was used under an earlier release, which erased it.
+        # Earlier releases erased a code's value when they consumed the code, so an empty value
+        # means that the code was already used.
         if record is None or not record.value:
             return None
         value = documents.open_document(self._tenant, _CODE_KIND, code, record, Secret(code))
@@ -403,7 +409,7 @@ class JetonProvider(
             issued, granted.client_id, granted.subject, granted.scopes, granted.resource
         )
 
-    # Tokens.
+    # Access tokens and refresh tokens.
 
     async def load_refresh_token(
         self, client: OAuthClientInformationFull, refresh_token: str
@@ -415,7 +421,8 @@ class JetonProvider(
         family = await self._tenant.get_family(refresh_token)
         if isinstance(family, Refusal):
             # The SDK's revocation endpoint falls back to this method if it finds no access token.
-            # So the string may be a suspended access token, which must still be revoked.
+            # So the argument `refresh_token` may really be a suspended access token, which must
+            # still be revoked.
             if await self._read(_ACCESS_KIND, refresh_token) is None:
                 await self._revoke_suspended_token(client, refresh_token)
             return None
@@ -466,8 +473,9 @@ class JetonProvider(
         """Revokes a suspended access token and its family, if the token belongs to `client`."""
         value = await self._read(_ACCESS_KIND, token, include_suspended=True)
         if value is None:
-            # Nodes of release 0.3.0 can't return a suspended record, but can delete one. Delete the
-            # token's record, so that the token stays revoked after the suspension.
+            # The token may be suspended: nodes of release 0.3.0 can't return a suspended record,
+            # but can delete one. Delete the token's record, so that the token does not become valid
+            # again when the suspension is lifted.
             unwrap(await self._tenant.delete_record(_ACCESS_KIND, token))
         elif value["client_id"] == client.client_id:
             await self.revoke_token(AccessToken.model_validate({**value, "token": token}))

@@ -114,7 +114,7 @@ class Revoked:
     cause: Cause
     """The kind of revocation."""
     position: int
-    """The revocation's log position, or 0 if a session or family expired."""
+    """The revocation's log position, or 0 if the cause is the expiry of a session or family."""
     at: datetime
     """The time of the revocation."""
     reason: str
@@ -126,7 +126,7 @@ class Reused:
     """Details about the reuse of a spent refresh token."""
 
     kind: ReuseClass
-    """Classifies the token by its age within the family."""
+    """Classifies the reused token by how far it is behind the family's newest token."""
     age: float | None
     """Seconds since the token was rotated, or None if unknown."""
     generation_gap: int
@@ -134,7 +134,7 @@ class Reused:
     same_device: bool | None
     """Whether the token came from the family's device, or None if unknown."""
     same_ip: bool | None
-    """Whether the token came from the IP address last seen, or None if unknown."""
+    """Whether the reused token came from the family's last known IP address, or None if unknown."""
     revoked: bool
     """Whether the reuse revoked the family."""
 
@@ -151,40 +151,47 @@ class Refusal:
     message: str
     """An explanation for developers."""
     revoked: Revoked | None = None
-    """The revocation, for `REVOKED`, `SUSPENDED` and `SESSION_DEAD`."""
+    """The revocation's cause and time, if `code` is `REVOKED`, `SUSPENDED` or `SESSION_DEAD`."""
     reused: Reused | None = None
-    """Details of the reuse, for `REUSED`."""
+    """Details of the reuse, if `code` is `REUSED`."""
     expired_at: datetime | None = None
-    """The earlier of the absolute and idle expiry, for `EXPIRED` and `CODE_EXPIRED`."""
+    """The time of the expiry, if `code` is `EXPIRED` or `CODE_EXPIRED`.
+
+    It is the end of the total lifetime or of the idle lifetime, whichever came first.
+    """
     current_version: int = 0
-    """The stored version, for `VERSION_MISMATCH`."""
+    """The stored version, if `code` is `VERSION_MISMATCH`."""
     head_generation: int = 0
-    """The newest token's generation, for `SPENT` and `INTEGRITY`."""
+    """The newest token's generation, if `code` is `SPENT` or `INTEGRITY`."""
     limit: str = ""
-    """The limit's name, for `LIMIT_REACHED`."""
+    """The limit's name, if `code` is `LIMIT_REACHED`."""
     limit_max: int = 0
     """The limit's value, for `LIMIT_REACHED` and `CAP_REACHED`."""
     made_family: bytes = b""
-    """The family derived from the record, if known, for `ALREADY` and `CODE_ALREADY`."""
+    """The ID of the family that was created when the record was consumed, if known.
+
+    Set only if `code` is `ALREADY` or `CODE_ALREADY`.
+    """
     consumed_at: datetime | None = None
-    """When the record was consumed, for `ALREADY` and `CODE_ALREADY`."""
+    """When the record was consumed, if `code` is `ALREADY` or `CODE_ALREADY`."""
     retry_after: float = 0.0
-    """Seconds until another attempt is allowed, for `ATTEMPTS_EXCEEDED`."""
+    """Seconds until another attempt is allowed, if `code` is `ATTEMPTS_EXCEEDED`."""
     holder: str = ""
-    """The lock's holder, for `HELD`."""
+    """The lock's holder, if `code` is `HELD`."""
     remaining: float = 0.0
-    """Seconds until the holder's lease expires unless renewed, for `HELD`."""
+    """Seconds until the holder's lease expires unless renewed, if `code` is `HELD`."""
     _is_dead: bool = field(default=False, compare=False, repr=False)
 
     def __bool__(self) -> Literal[False]:
-        # A refusal in `Family.dead` or `Session.dead` must be falsy like any other, because
-        # programs may return it as their own result.
+        # `if family.dead:` is a likely bug, because every refusal is falsy, so warn about it. The
+        # refusal in `Family.dead` or `Session.dead` must still be falsy, because a program may
+        # return it to code that tests `if result:`.
         if self._is_dead:
             warnings.warn("`dead` is false like every refusal: use `is_active`", stacklevel=2)
         return False
 
-    # Hide `__getattr__` from type checkers. Otherwise they would accept `result.token` on a result
-    # that may be a refusal.
+    # Hide `__getattr__` from type checkers. Otherwise, type checkers would accept `result.token` on
+    # a result that may be a refusal.
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> NoReturn:
@@ -240,7 +247,7 @@ class Stopped:
     position: int
     """The log position of the write."""
     step: int
-    """The index of the refused step in its branch."""
+    """The index of the refused step among the `then` or `otherwise` steps, whichever ran."""
     answer: Refusal | Superseded
     """The result of the refused step."""
     unmet: int | None
@@ -305,9 +312,12 @@ class Issued:
     idle_expires_at: datetime
     """When the family expires unless it is refreshed."""
     replayed: bool = False
-    """Whether another call rotated the token first, and this is the identical successor."""
+    """Whether another call rotated the presented token first. Both calls get the same successor."""
     adopted: bool = False
-    """Whether another caller rotated first, and this caller's successor was accepted, too."""
+    """Whether the cluster accepted this caller's token as an additional successor.
+
+    This happens with the option `adopt`, if another caller rotated the presented token first.
+    """
     evicted: tuple[bytes, ...] = ()
     """The IDs of the families that were revoked to stay within the `cap`, oldest first."""
     over_soft_quota: bool = False
@@ -349,11 +359,11 @@ class Cap:
     """A limit on a subject's active families, enforced when a family is created."""
 
     max: int
-    """The maximum, from 1 to 256, including the new family."""
+    """The maximum number of active families, from 1 to 256, including the new family."""
     per_client: bool = False
     """Whether to count only the subject's families with the same client."""
     evict: bool = True
-    """Whether to revoke the oldest families at the limit, instead of refusing the new one."""
+    """What happens at the limit: True revokes the oldest families, False refuses the new one."""
 
     def message(self) -> m.FamilyCap:
         """Converts this value to its protobuf message."""
@@ -395,7 +405,7 @@ class Family:
     opaque: bool
     """Whether the tokens are opaque instead of native."""
     created_position: int
-    """The log position of the creation."""
+    """The log position at which the family was created."""
     created_at: datetime
     """The creation time."""
     origin_position: int
@@ -415,14 +425,14 @@ class Family:
     grant: str
     """The grant that the family belongs to, or empty."""
     parent: bytes
-    """The ID of the original family in a token exchange, or empty."""
+    """The ID of the family from which a token exchange derived this family, or empty."""
     dead: Refusal | None
     """The reason why the family is inactive, or None if it is active.
 
     Test `is_active` instead of this field, because both None and a `Refusal` are falsy.
     """
     read: ReadMark
-    """The freshness of this result."""
+    """How up to date the node's state was when it served this read."""
 
     @classmethod
     def of(cls, it: m.Family, read: ReadMark) -> Family:
@@ -497,12 +507,15 @@ class Revocation:
     position: int
     """The log position at which the write took effect."""
     result: RevocationResult
-    """`REVOKED`, `ALREADY` if revoked earlier, or `UNKNOWN` if not found."""
+    """`REVOKED` if this call revoked the target.
+
+    `ALREADY` means that the target was revoked before, and `UNKNOWN` that it was not found.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Matched:
-    """The number of items that a revocation matches directly."""
+    """The numbers of families, sessions and records that directly match a revocation's criteria."""
 
     families: int
     """The number of matching families."""
@@ -523,9 +536,15 @@ class Cutoff:
     """The result of a bulk revocation."""
 
     position: int
-    """Matches from before this log position are revoked. Pass it to `get_revocation`."""
+    """The revocation's log position, which you can pass to `get_revocation`.
+
+    The revocation applies to all matching logins that began before this position.
+    """
     matched: Matched | None
-    """The match counts, or None if counting timed out. The revocation applies either way."""
+    """How many items the revocation matched.
+
+    None means that counting timed out. The revocation has still taken effect.
+    """
     predicate: bool
     """Whether the cluster must scan its rows in the background to find all matches."""
     kept_families: tuple[bytes, ...]
@@ -557,11 +576,11 @@ class RevocationProgress:
     sessions_marked: int
     """The number of sessions that the sweep has marked as revoked."""
     done_at: datetime | None
-    """When the sweep finished, or None. The revocation applies even before then."""
+    """When the sweep finished, or None until then. The revocation applies during the sweep, too."""
     has_sweep: bool
     """Whether the cluster must scan its rows in the background to find all matches."""
     read: ReadMark
-    """The freshness of this result."""
+    """How up to date the node's state was when it served this read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -571,7 +590,7 @@ class Everywhere:
     pending: tuple[str, ...]
     """The client addresses of the members that did not confirm in time."""
     safe_after: float
-    """Seconds after which reads with `max_age` also reflect the awaited log position."""
+    """Seconds until all reads with `max_age` reflect the position passed to `wait_for_all`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -581,15 +600,17 @@ class Suspension:
     position: int
     """The log position of the write."""
     already: bool
-    """Whether the target was already in the requested state."""
+    """Whether the call changed nothing, because the target was already suspended or resumed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Claims:
     """The claims of an access token that are checked for revocation.
 
-    Pass all claims that the token has, because an omitted claim matches no revocation. Checks are
-    exact only with `position`. `family` and `position` may be strings, as in the token. Raises
+    Pass all claims that the token has, because an omitted claim matches no revocation. With
+    `position`, the check knows exactly whether the token was issued before a revocation. Without
+    `position`, it compares `issued_at` with the revocation's time, and may also deny a token that
+    was issued shortly afterwards. `family` and `position` may be strings, as in the token. Raises
     `InvalidRequest` for a malformed claim.
     """
 
@@ -659,9 +680,10 @@ class Access:
     at: datetime | None = None
     """The time of the revocation."""
     stale: bool = False
-    """Whether a view could not decide, because it is outdated or the token is too old.
+    """Whether a revocation view could not decide if the token is active.
 
-    If so, check the token with the cluster.
+    Either the view is stale, or the token is older than the retained revocation history. Check such
+    a token with the cluster.
     """
 
     def __bool__(self) -> bool:
@@ -673,7 +695,7 @@ class Tracked:
     """An access token's status list entry, for its `status_list` claim."""
 
     position: int
-    """The value for the token's `jpos` claim, unless it already has one."""
+    """The log position to use as the access token's `jpos` claim, if the token has none yet."""
     uri: str
     """The URL of the status list."""
     idx: int
@@ -713,11 +735,17 @@ class EndedSession:
     position: int
     """The log position of the write."""
     result: RevocationResult
-    """`REVOKED`, `ALREADY` if ended earlier, or `UNKNOWN` if not found."""
+    """`REVOKED` if this call ended the session.
+
+    `ALREADY` means that the session had ended before, and `UNKNOWN` that it was not found.
+    """
     clients: tuple[str, ...]
     """Up to 128 clients to notify through OpenID Connect Back-Channel Logout."""
     next_page_token: str | None
-    """The token for `list_session_clients`, or None if `clients` is complete."""
+    """The page token with which `list_session_clients` lists the remaining clients.
+
+    None means that `clients` is complete.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -729,7 +757,7 @@ class Proof:
     context: str = ""
     """The `acr` value, or empty."""
     at: datetime | float | None = None
-    """The `auth_time`. Default: now."""
+    """When the user authenticated: the `auth_time` claim. Default: now."""
 
     def message(self) -> m.Proof:
         """Converts this value to its protobuf message."""
@@ -761,7 +789,7 @@ class Session:
     clients: int
     """The number of distinct clients in the session."""
     created_position: int
-    """The log position of the creation."""
+    """The log position at which the session was created."""
     created_at: datetime
     """The creation time."""
     authenticated_at: int
@@ -780,7 +808,7 @@ class Session:
     Test `is_active` instead of this field, because both None and a `Refusal` are falsy.
     """
     read: ReadMark
-    """The freshness of this result."""
+    """How up to date the node's state was when it served this read."""
 
     @classmethod
     def of(cls, it: m.Session, read: ReadMark) -> Session:
@@ -823,7 +851,7 @@ class Roots:
     device: str = ""
     """The device ID, or empty."""
     family: bytes = b""
-    """The family's 16-byte ID."""
+    """The 16-byte ID of a family whose end also ends the record."""
     grant: str = ""
     """A name that you choose, by which `revoke_where` can revoke the record."""
 
@@ -857,7 +885,7 @@ class Record:
     version: int
     """The current version, for conditional updates."""
     created_position: int
-    """The log position of the creation."""
+    """The log position at which the record was created."""
     created_at: datetime
     """The creation time."""
     origin_position: int
@@ -867,7 +895,7 @@ class Record:
     idle: float | None
     """Seconds without a read or update after which the record expires, or None."""
     expired: bool
-    """Whether the record has expired. Only kinds that retain expired records return them."""
+    """Whether the record has expired. It can be True only if its kind retains expired records."""
     consumed_at: datetime | None
     """When the record was consumed, or None."""
     index_keys: tuple[bytes, ...]
@@ -875,9 +903,9 @@ class Record:
     roots: Roots
     """The record's owners."""
     family: bytes
-    """The ID of the family that the record refers to, or that was derived from it."""
+    """The ID of the family that the record refers to, or that was created from the record."""
     read: ReadMark
-    """The freshness of this result."""
+    """How up to date the node's state was when it served this read."""
 
     @classmethod
     def of(cls, it: m.Record, read: ReadMark) -> Record:
@@ -920,7 +948,7 @@ class Collected:
     count: int
     """The number of deleted records."""
     more: bool
-    """Whether expired records remain for another call."""
+    """Whether more expired records remain. If so, call `collect_expired` again."""
 
 
 @dataclass(slots=True)
@@ -954,7 +982,7 @@ class LockState:
     waiters: int
     """The number of queued callers."""
     read: ReadMark
-    """The freshness of this result."""
+    """How up to date the node's state was when it served this read."""
 
     @classmethod
     def of(cls, it: m.Lock, read: m.ReadMark | None) -> LockState:

@@ -23,8 +23,8 @@ class SessionMiddleware:
     app.add_middleware(SessionMiddleware, tenant=acme)
     ```
 
-    `request.session` is a dictionary whose values are JSON. Clear it to log out: a request that
-    began earlier can't restore it.
+    `request.session` is a dictionary whose values are JSON. Call `request.session.clear()` to log
+    the user out. A request that is still running at the logout can't write the session back.
     """
 
     def __init__(

@@ -211,12 +211,13 @@ class Vault(_Wrapper[vault.Vault]):
         refused: Grant | str | None = None,
         timeout: Seconds | None = None,
     ) -> Grant:
-        """Returns a grant with a valid access token, refreshing it if necessary.
+        """Returns the tokens stored under `name`, after refreshing them if necessary.
 
         Only one caller across all processes runs `refresh`, and the others get its result.
-        `refresh` receives the old grant or None, and returns the token response. `roots` are the
-        owners of a newly created entry. `refused` is a grant or access token that upstream has
-        rejected, which then counts as expired.
+        `refresh` receives the old tokens as a `Grant`, or None, and returns the token response.
+        `roots` are the owners of a newly created entry. If the upstream server has rejected an
+        access token, pass that token or its `Grant` as `refused`. The vault then treats the token
+        as expired.
 
         Raises `RefreshFailed` in all waiting callers if the refresh fails or takes over a minute.
         After `timeout`, raises `DeadlineExceeded` while the refresh continues.
@@ -254,7 +255,7 @@ class Tenant(_Wrapper[tenant.Tenant]):
         return self._inner.name
 
     def strict(self) -> Tenant:
-        """Returns a handle that raises exceptions for application mistakes. Recommended."""
+        """Returns a tenant handle that raises errors for your server's mistakes. Recommended."""
         return Tenant(self._inner.strict())
 
     create_family = _blocking(Families.create_family)
@@ -342,15 +343,16 @@ class Tenant(_Wrapper[tenant.Tenant]):
         after: int = 0,
         timeout: Seconds | None = None,
     ) -> Landed:
-        """Runs `work` in one of all concurrent callers, in any process, and returns its result.
+        """Runs `work` once for all concurrent callers in all processes, and shares the result.
 
         * `lock`: the lock's name.
         * `ttl`: how long the lock stays taken if its holder crashes.
 
         The result is encrypted with `secret`, and cached for `result_ttl`. To request a newer
-        result, pass the old result's fence as `after`. If `work` raises, only its caller gets the
-        exception, and the next caller runs it. Raises `DeadlineExceeded` if waiting takes longer
-        than `timeout`, and `LeaseLost` if the lock is lost during the work.
+        result, pass the old result's fence as `after`. If `work` raises, only the caller that ran
+        it gets the exception, and the next waiting caller runs its own `work`. Raises
+        `DeadlineExceeded` if waiting takes longer than `timeout`, and `LeaseLost` if the lock is
+        lost during the work.
         """
 
         async def done(lease: locks.Lease) -> bytes:
@@ -373,9 +375,10 @@ class Tenant(_Wrapper[tenant.Tenant]):
     ) -> Answer | None:
         """Calls `refresh` once per token, and replays its response within `grace`.
 
-        `client` is the authenticated client, and `key` is the thumbprint of the key that it has
-        proved. `refresh` returns your token response, or None to refuse. Callers with the same
-        token, client and key get that response. Callers with another client or key get None.
+        `client` is the authenticated client, and `key` is the thumbprint of the client's
+        proof-of-possession key. `refresh` returns your token response, or None to refuse. Callers
+        with the same token, client and key get that response. Callers with another client or key
+        get None.
 
         * `token`: the refresh token that the client presented.
 
@@ -424,9 +427,9 @@ class Tenant(_Wrapper[tenant.Tenant]):
     def view(self, *, max_staleness: Seconds = 3.0, on_stale: OnStale = "deny") -> RevocationView:
         """Returns a local view that checks access tokens without calling the cluster.
 
-        A view older than `max_staleness` reports no token as active, unless `on_stale` is
-        `"allow"`. Use the view as a context manager to wait for its first snapshot. Raises
-        `InvalidRequest` if an option is invalid.
+        If the view was last confirmed as current more than `max_staleness` ago, it denies every
+        token, unless `on_stale` is `"allow"`. Use the view as a context manager to wait for its
+        first snapshot. Raises `InvalidRequest` if an option is invalid.
         """
         return RevocationView(self._inner.view(max_staleness=max_staleness, on_stale=on_stale))
 

@@ -39,7 +39,8 @@ _APPLICATION_ERROR_CODES = ("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST")
 _FROM_NOW = Place(b"", 0, 0)
 """The default of `begin` in `Tenant.watch`, which starts the watch now.
 
-An explicit None logs a warning, because the caller may have lost its saved cursor.
+Passing `begin=None` also starts the watch now, but logs a warning, because the caller may have lost
+its saved cursor.
 """
 TIMEOUT_MAX = 600.0
 """The maximum timeout in seconds. After this time, the cluster forgets a request ID."""
@@ -73,8 +74,8 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         """Returns a handle that raises exceptions for application mistakes. Recommended.
 
         It raises an `Error` for `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`, in place of a
-        refusal. It raises `InvalidRequest` for a criterion or root that is `None`, and for a
-        single flight's secret of less than 16 bytes.
+        refusal. It raises `InvalidRequest` for a revocation criterion or a record's root that is
+        `None`, and for a `single_flight` secret of less than 16 bytes.
         """
         strict = copy(self)
         strict._is_strict = True
@@ -98,7 +99,10 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         attempt_timeout: float | None = None,
         rest: Callable[[], bytes] | None = None,
     ) -> R:
-        """Sends a request with retries. `rest`, if given, re-encodes it for each attempt."""
+        """Sends a request with retries.
+
+        If `rest` is given, each attempt calls it to encode the fields that follow the request ID.
+        """
         seconds = self._timeout_seconds(timeout)
         name = None
         if operation.named:
@@ -148,15 +152,16 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         share = self._core.state.sharing.share
         response, is_shared = await share((self.name, self._is_strict, key), work, seconds)
         if is_shared and isinstance(response, Refusal) and response.code.name == "REVOKED":
-            # Send a separate request: the refusal that another caller received may come from a
-            # suspension that was lifted before this call began.
+            # This call shared the request of an earlier caller. The refusal may come from a
+            # suspension that was lifted before this call began, so send a separate request.
             return await work()
 
         if not is_shared or not isinstance(response, Issued):
             return response
 
-        # The other caller's request started before this call, so its token may have been revoked or
-        # rotated in between. Validate the token before returning it.
+        # This call shared a request that another caller had started earlier. The successor in the
+        # response may have been revoked or rotated before this call began, so validate the
+        # successor before returning it.
         remaining = max(0.001, began + seconds - monotonic())
         try:
             state = await self.validate(response.token, timeout=remaining)
@@ -167,7 +172,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         if isinstance(state, Refusal):
             return await work() if state.code.name == "SPENT" else state
 
-        # Only the caller that sent the request counts as having rotated the token.
+        # This call only shared another caller's request, so report its result as a replay.
         return replace(response, replayed=True)
 
     async def log_out(
@@ -208,8 +213,9 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         try:
             return unwrap(await self.strict()._revoke(request, timeout, request_id))
         except InvalidRequest as error:
-            # Older nodes do not know `all_users`, and their error recommends `whole_tenant`.
-            # Replace that error, because `whole_tenant` would also destroy registered clients.
+            # Nodes before release 0.4.0 do not know the field `all_users`, and their error advises
+            # setting `whole_tenant`. Hide that advice, because a revocation with `whole_tenant`
+            # would also destroy the registered OAuth clients.
             if any(violation.field == "whole_tenant" for violation in error.violations):
                 raise invalid("all_users", "needs release 0.4.0: upgrade all nodes first") from None
             raise
@@ -281,15 +287,16 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         after: int = 0,
         timeout: Seconds | None = None,
     ) -> flight.Landed:
-        """Runs `work` in one of all concurrent callers, in any process, and returns its result.
+        """Runs `work` once for all concurrent callers in all processes, and shares the result.
 
         * `lock`: the lock's name.
         * `ttl`: how long the lock stays taken if its holder crashes.
 
         The result is encrypted with `secret`, and cached for `result_ttl`. To request a newer
-        result, pass the old result's fence as `after`. If `work` raises, only its caller gets the
-        exception, and the next caller runs it. Raises `DeadlineExceeded` if waiting takes longer
-        than `timeout`, and `LeaseLost` if the lock is lost during the work.
+        result, pass the old result's fence as `after`. If `work` raises, only the caller that ran
+        it gets the exception, and the next waiting caller runs its own `work`. Raises
+        `DeadlineExceeded` if waiting takes longer than `timeout`, and `LeaseLost` if the lock is
+        lost during the work.
         """
         known = as_bytes(secret, "secret")
         try:
@@ -312,9 +319,10 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     ) -> Answer | None:
         """Calls `refresh` once per token, and replays its response within `grace`.
 
-        `client` is the authenticated client, and `key` is the thumbprint of the key that it has
-        proved. `refresh` returns your token response, or None to refuse. Callers with the same
-        token, client and key get that response. Callers with another client or key get None.
+        `client` is the authenticated client, and `key` is the thumbprint of the client's
+        proof-of-possession key. `refresh` returns your token response, or None to refuse. Callers
+        with the same token, client and key get that response. Callers with another client or key
+        get None.
 
         * `token`: the refresh token that the client presented.
 
@@ -388,9 +396,9 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     def view(self, *, max_staleness: Seconds = 3.0, on_stale: OnStale = "deny") -> RevocationView:
         """Returns a local view that checks access tokens without calling the cluster.
 
-        A view older than `max_staleness` reports no token as active, unless `on_stale` is
-        `"allow"`. Use the view as a context manager to wait for its first snapshot. Raises
-        `InvalidRequest` if an option is invalid.
+        If the view was last confirmed as current more than `max_staleness` ago, it denies every
+        token, unless `on_stale` is `"allow"`. Use the view as a context manager to wait for its
+        first snapshot. Raises `InvalidRequest` if an option is invalid.
         """
         view = RevocationView(self, self.watch(snapshot=True), ms(max_staleness) / 1000, on_stale)
         self._core.state.views.add(view)

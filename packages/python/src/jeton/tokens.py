@@ -193,7 +193,7 @@ def digest(key: str | bytes) -> bytes:
 
 
 def long_enough(secret: str | bytes, field: str) -> bytes:
-    """Returns a secret as bytes. Raises `InvalidRequest` if it has fewer than 16."""
+    """Returns a secret as bytes. Raises `InvalidRequest` if it is shorter than 16 bytes."""
     secret = as_bytes(secret, field)
     if len(secret) < 16:
         raise invalid(field, f"has {len(secret)} bytes: give at least 16 random ones")
@@ -214,15 +214,18 @@ class Pepper(Secret):
     __slots__ = ()
 
     def __init__(self, secret: bytes) -> None:
-        """Wraps random bytes that all servers share. Raises `InvalidRequest` for fewer than 16."""
+        """Wraps `secret`: random bytes that all your servers share.
+
+        Raises `InvalidRequest` if the secret is shorter than 16 bytes.
+        """
         super().__init__(long_enough(secret, "pepper"))
 
     def digest(self, key: str | bytes) -> bytes:
-        """Returns the 16-byte record key for a guessable key."""
+        """Hashes a guessable key, such as a user code, with the pepper into a 16-byte digest."""
         return self._mac(as_bytes(key, "key"))[:16]
 
     def opener(self, key: str | bytes) -> Secret:
-        """Derives the secret for `seal_value` and `open_value` from a guessable key."""
+        """Derives a secret for `seal_value` and `open_value` from a record's guessable key."""
         return Secret(self._mac(b"open:" + as_bytes(key, "key")))
 
     def _mac(self, data: bytes) -> bytes:

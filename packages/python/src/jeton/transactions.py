@@ -48,7 +48,10 @@ class When:
     def record_version(
         cls, kind: str, key: Key, version: int, *, created: int | None = None
     ) -> When:
-        """Returns the condition that a record has this version, and creation position if given."""
+        """Returns the condition that a record is at `version`.
+
+        If `created` is given, the record must also have been created at that log position.
+        """
         record = m.RecordAtVersion(
             kind=kind, key=key_digest(key), version=version, created_position=created
         )
@@ -61,13 +64,16 @@ class When:
 
     @classmethod
     def held(cls, lease: Lease) -> When:
-        """Returns the condition that `lease` is still held, which fences off former holders."""
+        """Returns the condition that `lease` is still held.
+
+        Use the condition to prevent writes by a caller that has lost its lock.
+        """
         return cls(m.Comparison(lock_held=m.HeldLock(lock=lease.lock, fence=lease.fence)))
 
 
 @dataclass(frozen=True, slots=True)
 class Transacted:
-    """The result of a committed transaction. It is truthy even if a condition was `unmet`."""
+    """The result of a committed transaction. It is truthy even if the `otherwise` steps ran."""
 
     position: int
     """The log position of the write."""
@@ -111,13 +117,14 @@ class Steps(Families, Sessions, Records, Revocations):
 
 
 class _Branch:
-    """The `then` or `otherwise` steps of a transaction, each suspended until it gets a response."""
+    """The `then` or `otherwise` steps of a transaction, as coroutines that await responses."""
 
     def __init__(self, field: str, steps: Sequence[Step]) -> None:
         self._steps = list(steps)
         self.operations: list[m.TransactOperation] = []
         for index, step in enumerate(steps):
-            # Reject ordinary tenant calls, which would execute outside the transaction.
+            # Accept only steps built with `tenant.step`. A method called on the tenant itself would
+            # execute outside the transaction.
             owner = getcoroutinelocals(step).get("self")
             if isinstance(owner, RequestSender) and not isinstance(owner, Steps):
                 raise invalid(f"{field}[{index}]", "is a call: make steps with `tenant.step`")
@@ -126,8 +133,9 @@ class _Branch:
             try:
                 request = step.send(None)
             except StopIteration:
-                # The step returned without a request, because its token is malformed. Substitute a
-                # step with a random token, which the cluster refuses only if this branch runs.
+                # The step finished without building a request, because its token is malformed. It
+                # must stop the transaction only if its branch runs. So replace it with a step for a
+                # random, unknown token, which the cluster refuses in exactly that case.
                 self._steps[index] = Steps("").touch(OpaqueToken())
                 request = self._steps[index].send(None)
 

@@ -66,7 +66,10 @@ MARGIN = 30.0
 _KIND = "vault"
 _MARKER = "\0marker"
 _MARKER_INDEX_KEY = "jeton/vault/1/marker"
-"""The index key of the marker records. A vault writes one to show that its secret is in use."""
+"""The index key shared by all marker records.
+
+A marker is an empty record that shows that a vault with a certain encryption key uses the tenant.
+"""
 _SECONDS_MAX = 1e11
 _REFRESH_FAILED_MESSAGE = "the upstream token was not refreshed"
 _ERROR_TTL = 2.0
@@ -77,13 +80,13 @@ _SAVE_TIMEOUT = 60.0
 """Timeout in seconds for storing a refreshed token, which exists only in memory until then."""
 _POLL_INTERVAL = 0.02
 _OWNED_ENTRY_LIFETIME = 400 * 86_400.0
-"""Seconds after its last refresh at which an entry with owners (roots) expires."""
+"""The lifetime in seconds of a vault entry that has roots. Each refresh restarts the lifetime."""
 _UPSTREAM_DELAY_MAX = 3_600.0
 """The assumed maximum delay of an upstream response, in seconds."""
 _TRANSIENT_REFUSALS = RefusalCode.SUSPENDED, RefusalCode.LIMIT_REACHED, RefusalCode.STALE_REQUEST
-"""Temporary refusals, after which a refreshed grant stays in memory to be saved later.
+"""Temporary refusals of a write. The vault keeps the refreshed tokens in memory, and retries.
 
-Dropping the grant would leave only the stored refresh token, which is already spent.
+Dropping the refreshed tokens would leave only the stored refresh token, which is already spent.
 """
 
 
@@ -96,8 +99,9 @@ class Grant:
         """Wraps a token response (RFC 6749 section 5.1).
 
         `expires_at`, a `datetime` or Unix seconds, takes precedence over `expires_in`, which counts
-        from now. Invalid expiries and non-JSON values are dropped, so that they cannot cause the
-        loss of the tokens. Raises `InvalidRequest` if `access_token` is missing.
+        from now. Invalid expiries and non-JSON values are dropped, because raising an error for
+        them would lose the newly issued tokens. Raises `InvalidRequest` if `access_token` is
+        missing.
         """
         members = {
             name: value for name, value in pairs(answer, "grant").items() if _is_json(name, value)
@@ -141,11 +145,11 @@ class Grant:
         return None if at is None else instant(int(float(at) * 1000))
 
     def __getitem__(self, name: str) -> Any:
-        """Returns a member of the token response. Raises `KeyError` if it is missing."""
+        """Returns a field of the token response. Raises `KeyError` if it is missing."""
         return self._members[name]
 
     def get(self, name: str, default: Any = None) -> Any:
-        """Returns a member of the token response, or `default` if it is missing."""
+        """Returns a field of the token response, or `default` if it is missing."""
         return self._members.get(name, default)
 
     def lasts(self, margin: float) -> bool:
@@ -155,7 +159,7 @@ class Grant:
 
 
 def _is_json(name: object, value: object) -> bool:
-    """Returns whether a member is strict JSON, which all client libraries can read."""
+    """Returns whether a token response's field is strict JSON, which all client libraries read."""
     try:
         json.dumps({name: value}, ensure_ascii=False, allow_nan=False).encode()
     except (TypeError, ValueError, RecursionError):
@@ -173,15 +177,18 @@ def _seconds(value: Any) -> float | None:
 
 
 class RefreshFailed(Error):
-    """The upstream refresh failed, in this caller or in the caller that it waited for."""
+    """Refreshing a vault's tokens failed, in this call or in a call that this call waited for."""
 
     reason = "REFRESH_FAILED"
     unsaved: Grant | None = None
-    """The new grant, if it could not be stored. After an outage, the client stores it later."""
+    """The refreshed tokens, if they could not be stored.
+
+    If the cause was an outage, the client keeps the tokens in memory, and stores them later.
+    """
 
 
 Refresh = Callable[[Grant | None], Awaitable[Grant | Mapping[str, Any]]]
-"""Refreshes a grant at the upstream server. It receives None if no grant is stored."""
+"""A function that gets new tokens from the upstream server, given the stored tokens or None."""
 
 
 class Vault:
@@ -220,12 +227,13 @@ class Vault:
         refused: Grant | str | None = None,
         timeout: Seconds | None = None,
     ) -> Grant:
-        """Returns a grant with a valid access token, refreshing it if necessary.
+        """Returns the tokens stored under `name`, after refreshing them if necessary.
 
         Only one caller across all processes runs `refresh`, and the others get its result.
-        `refresh` receives the old grant or None, and returns the token response. `roots` are the
-        owners of a newly created entry. `refused` is a grant or access token that upstream has
-        rejected, which then counts as expired.
+        `refresh` receives the old tokens as a `Grant`, or None, and returns the token response.
+        `roots` are the owners of a newly created entry. If the upstream server has rejected an
+        access token, pass that token or its `Grant` as `refused`. The vault then treats the token
+        as expired.
 
         Raises `RefreshFailed` in all waiting callers if the refresh fails or takes over a minute.
         After `timeout`, raises `DeadlineExceeded` while the refresh continues.
@@ -245,8 +253,8 @@ class Vault:
             grant, has_joined = await share(deadline - monotonic())
             if not has_joined:
                 break
-            # The other caller's refresh started before this call, so the entry may have been
-            # revoked in between. Read the entry again before returning the grant.
+            # This call shared a refresh that another caller had started earlier. The entry may have
+            # been revoked before this call began, so read it again before returning the tokens.
             entry = await self._read(name, deadline)
             if entry.grant and entry.grant.access_token == grant.access_token:
                 break
@@ -260,7 +268,7 @@ class Vault:
         roots: Roots | None = None,
         timeout: Seconds | None = None,
     ) -> None:
-        """Stores a grant from a new authorization, replacing any existing entry.
+        """Stores the tokens from a new authorization, replacing any existing entry.
 
         The entry ends when one of its `roots` ends. The call waits for a running refresh, and
         `timeout` includes that wait. Raises `Error` if the call fails or is refused.
@@ -273,7 +281,8 @@ class Vault:
         seconds = self._tenant._timeout_seconds(timeout)
         deadline = monotonic() + seconds
 
-        # Reserve part of the timeout for the round trip and the write.
+        # Wait for the lock for at most 70 % of the timeout. Leave the rest for the network round
+        # trip and for writing the entry.
         wait = seconds * 0.7
         rest = seconds * 0.3
         lease = unwrap(await acquire(self._tenant, self._lock(name), wait=wait, timeout=rest))
@@ -285,20 +294,23 @@ class Vault:
             )
             await self._write_marker(_time_left(deadline))
         finally:
-            # A slow release must not fail a write that has succeeded.
+            # The entry has been written, so ignore a timeout while releasing the lock.
             with suppress(DeadlineExceeded):
                 shelter = self._tenant._core.state.shelter
                 await shelter.run(partial(give_back, lease), _time_left(deadline))
 
     async def delete(self, name: str) -> None:
-        """Deletes a grant without revoking it upstream. Raises `Error` if the call fails."""
+        """Deletes the tokens stored under `name`, without revoking them at the upstream server.
+
+        Raises `Error` if the call fails.
+        """
         await self._replace(name)
 
     async def _replace(self, name: str, timeout: Seconds | None = None, **new: Any) -> None:
         """Deletes the entry's record for each encryption key, and writes `new`, if given.
 
-        An overwritten record would keep its origin position, so revocations from before this call
-        could apply to the new entry.
+        The old record is deleted instead of overwritten. An overwritten record would keep its
+        origin position, so revocations from before this call could apply to the new entry.
         """
         step = self._tenant.step
         delete_current, *delete_older = (
@@ -309,7 +321,10 @@ class Vault:
         self._state.unsaved.pop(name, None)
 
     async def _write_marker(self, timeout: float | None = None) -> None:
-        """Records that this secret is in use, so that a vault with a wrong secret can warn."""
+        """Writes an empty record that shows that this vault's encryption key is in use.
+
+        A vault with a wrong encryption key finds only other keys' markers, and logs a warning.
+        """
         if not self._state.has_written_marker:
             self._state.has_written_marker = True
             key = self._digest(_MARKER)
@@ -336,7 +351,10 @@ class Vault:
         return self._pepper.digest(name)
 
     def _check_roots(self, roots: Roots | None) -> Roots | None:
-        """Drops roots that are None. A strict tenant raises `InvalidRequest` instead."""
+        """Returns `roots` without the fields that are None.
+
+        A strict tenant raises `InvalidRequest` for such a field instead.
+        """
         if not isinstance(roots, Roots):
             return roots
         self._check_not_none(given := asdict(roots))
@@ -360,7 +378,7 @@ class Vault:
         return _Entry(_parse_grant(value), record, int(value["fence"]))
 
     async def _read_newest(self, name: str, deadline: float) -> _Entry:
-        """Reads an entry, after storing any refreshed grant that this process failed to save."""
+        """Reads a vault entry. First retries saving its refreshed tokens, if a save has failed."""
         if unsaved := self._state.unsaved.get(name):
             await self._store(unsaved, _time_left(deadline))
         return await self._read(name, deadline)
@@ -368,10 +386,10 @@ class Vault:
     def _grant_if_usable(
         self, entry: _Entry, request: _GetRequest, refreshed: int | None = None
     ) -> Grant | None:
-        """Returns the entry's grant, or None if its access token needs a refresh.
+        """Returns the entry's tokens, or None if the access token needs a refresh.
 
-        `refreshed` is the fencing token of a refresh that has just finished. A token from that
-        refresh is accepted even if it expires within the margin.
+        `refreshed` is the fence of a refresh that has just finished. If that refresh wrote the
+        entry, the access token is accepted even if it expires within the vault's `margin`.
         """
         if entry.grant is None or entry.grant.access_token in ("", request.refused):
             return None
@@ -390,7 +408,8 @@ class Vault:
             if lease.code is not RefusalCode.HELD:
                 raise Refused(lease)
 
-            # Wait only for a refresh with a higher fencing token than the stored entry's.
+            # Wait only for a refresh that is newer than the stored entry, and so has a higher
+            # fence.
             after = (await self._read(request.name, deadline)).fence
             refreshed = await self._await_refresh(lock, after, _time_left(deadline) * 0.9, deadline)
             if grant := self._grant_if_usable(
@@ -400,7 +419,9 @@ class Vault:
         raise DeadlineExceeded("no process refreshed the token before the deadline")
 
     async def _await_refresh(self, lock: str, after: int, wait: float, end: float) -> int | None:
-        """Waits for another caller's refresh, and returns its fencing token, or None.
+        """Waits for another caller's refresh, and returns the fence of that caller's lease.
+
+        Returns None on timeout, or if no refresh is running.
 
         Raises `RefreshFailed` if that refresh has failed.
         """
@@ -419,21 +440,23 @@ class Vault:
         deadline = request.deadline
         try:
             # An earlier refresh in this process may still be running after losing its lease. Wait
-            # for it, because it has spent the stored refresh token. Poll, because it may run in
-            # another event loop.
+            # for that refresh, because it has spent the stored refresh token. Poll, because the
+            # refresh may run in another event loop.
             while self._state.running.setdefault(name, lease) is not lease:
                 if monotonic() >= deadline:
                     raise DeadlineExceeded("an earlier refresh of the token is still under way")
                 await self._tenant._core.runtime.signal().wait(_POLL_INTERVAL)
 
-            # Reread the entry, because the previous lock holder may have refreshed it or failed.
+            # Read the entry again now that the lock is held. The previous lock holder may have
+            # refreshed the tokens, or may have failed to.
             entry = await self._read_newest(name, deadline)
             if entry.grant is None and await self._reencrypt(name, lease, deadline):
                 entry = await self._read(name, deadline)
             if entry.grant is None:
                 await self._check_secret()
 
-            # Subtract 1 to include the result of the refresh that wrote this entry.
+            # `_await_refresh` finds only results with a fence above its argument. Subtract 1, so
+            # that it also finds the result of the refresh that wrote this entry.
             refreshed = await self._await_refresh(
                 lease.lock, max(0, entry.fence - 1), 0.0, deadline
             )
@@ -448,8 +471,9 @@ class Vault:
     async def _renew(self, request: _GetRequest, entry: _Entry, lease: Lease) -> Grant:
         """Calls the upstream server, and saves its response."""
         for vault in (self, *self._older) if entry.record is None else ():
-            # A read reports a suspended entry as missing, but a refused update distinguishes the
-            # two. Send an update with a version that can never match.
+            # Find out whether the entry is missing or suspended. A read reports both as missing,
+            # but an update is refused with a different code for each. So send an update with a
+            # version that can never match, which changes nothing.
             key = vault._digest(request.name)
             update_result = await self._tenant.update_record(
                 _KIND, key, version=1 << 62, lifetime=1
@@ -462,8 +486,9 @@ class Vault:
 
         source: tuple[str, bytes] | None = None
         if entry.record is None and request.roots is not None:
-            # Store a placeholder record before the refresh, and derive the new entry from it. A
-            # revocation during the refresh then also applies to the new entry.
+            # The entry does not exist yet. Store a placeholder record before the refresh, and later
+            # name it as the new entry's source (`made_from`). A revocation during the refresh then
+            # also applies to the new entry.
             source = (_KIND, sealing.random_bytes(16))
             unwrap(
                 await self._tenant.put_record(
@@ -478,11 +503,13 @@ class Vault:
             )
 
         async def store_late(late: _RefreshResult) -> None:
-            # The refresh timed out, so no caller can receive an error.
+            # Ignore errors: the refresh has already timed out, so no caller is waiting for this
+            # write.
             with suppress(Error):
                 await self._store(late, _SAVE_TIMEOUT)
 
-        # If the lease expired during the reads, another caller may be using this refresh token.
+        # If the lease expired during the reads above, another caller may hold the lock and be using
+        # this refresh token. Raise `LeaseLost` in that case.
         lease.check()
         try:
             new = await self._tenant._core.state.shelter.run(
@@ -493,7 +520,10 @@ class Vault:
         return await self._save(new, lease)
 
     async def _save(self, new: _RefreshResult, lease: Lease) -> Grant:
-        """Stores and returns a new grant, or returns a grant that was stored concurrently."""
+        """Stores and returns refreshed tokens.
+
+        If another caller has stored usable tokens meanwhile, returns those tokens instead.
+        """
         try:
             if (refusal := await self._store(new, _SAVE_TIMEOUT)) is not None:
                 entry = await self._read(new.request.name, monotonic() + _SAVE_TIMEOUT)
@@ -501,7 +531,8 @@ class Vault:
                     return grant
                 raise Refused(refusal)
         except Exception as error:
-            # Notify the waiters of the failure, and give this caller the unsaved grant.
+            # Notify the waiting callers of the failure. Attach the unsaved tokens to this caller's
+            # error.
             await self._fail(lease, "it was not kept")
             failed = RefreshFailed(f"the refreshed token could not be stored: {error}")
             failed.unsaved = new.grant
@@ -514,7 +545,7 @@ class Vault:
         return new.grant
 
     async def _store(self, new: _RefreshResult, timeout: float) -> Refusal | None:
-        """Stores a refreshed grant. After a temporary failure, it stays in memory for a retry.
+        """Stores refreshed tokens. After a temporary failure, they stay in memory for a retry.
 
         The write happens even if the lease was lost, because no other caller has this refresh
         token.
@@ -541,10 +572,11 @@ class Vault:
         return response if isinstance(response, Refusal) else None
 
     async def _reencrypt(self, name: str, lease: Lease, deadline: float) -> bool:
-        """Re-encrypts an entry with the newest key. Returns False if no older key has the entry.
+        """Re-encrypts a vault entry with the newest encryption key.
 
-        Also takes the older key's lock, because a process that still uses that key may be
-        refreshing.
+        Returns False if the entry is not stored under any older encryption key. Each encryption key
+        has its own lock for the entry. This method also takes the older key's lock, because a
+        process that still uses that key may be refreshing the entry.
         """
         for older in self._older:
             if (await older._read(name, deadline)).grant is None:
@@ -600,7 +632,7 @@ class _Entry(NamedTuple):
 
 
 class _RefreshResult(NamedTuple):
-    """A refreshed grant, with the record that it replaces or is derived from."""
+    """Refreshed tokens to store, with the record that they replace or are derived from."""
 
     vault: Vault
     request: _GetRequest
@@ -613,7 +645,7 @@ class _RefreshResult(NamedTuple):
 
 @dataclass(slots=True)
 class _VaultState:
-    """In-memory state that a client's vaults with the same secret share."""
+    """In-memory state, shared by a client's vaults that have the same tenant and encryption key."""
 
     unsaved: dict[str, _RefreshResult] = field(default_factory=dict)
     running: dict[str, Lease] = field(default_factory=dict)
@@ -621,7 +653,7 @@ class _VaultState:
     has_checked_secret: bool = False
 
     async def save_pending_grants(self, deadline: float) -> None:
-        """Retries storing unsaved grants before the client closes."""
+        """Retries the failed writes of refreshed tokens, before the client closes."""
         for new in list(self.unsaved.values()):
             with suppress(Error):
                 await new.vault._store(new, _time_left(deadline))
@@ -632,13 +664,13 @@ def _time_left(deadline: float) -> float:
 
 
 def _successor(old: Grant | None, response: Grant | Mapping[str, Any]) -> tuple[Grant, bool]:
-    """Returns the grant to store, and whether the response contained an access token."""
+    """Returns the tokens to store after a refresh, and whether `response` had an access token."""
     members = dict(response._members if isinstance(response, Grant) else response)
     access = members.get("access_token")
     refresh = members.pop("refresh_token", None)
     is_rotated = isinstance(refresh, str) and refresh != ""
     if not is_rotated:
-        # The old refresh token remains valid (RFC 6749 section 6).
+        # The response has no new refresh token, so the old one stays valid (RFC 6749 section 6).
         refresh = None if old is None else old.refresh_token
 
     tokens = {} if refresh is None else {"refresh_token": refresh}
@@ -666,7 +698,7 @@ def _describe_error(error: Exception) -> str:
 
 
 def _serialize_grant(grant: Grant, fence: int) -> bytes:
-    """Serializes a grant to the stored JSON format."""
+    """Serializes an upstream server's tokens to the vault's JSON format."""
     rest = dict(grant._members)
     at = rest.pop("expires_at", None)
     value = {
@@ -681,7 +713,7 @@ def _serialize_grant(grant: Grant, fence: int) -> bytes:
 
 
 def _parse_grant(value: dict[str, Any]) -> Grant:
-    """Parses a grant from the stored JSON format."""
+    """Parses an upstream server's tokens from the vault's JSON format."""
     members = dict(value.get("rest", {}), access_token=value["accessToken"])
     if "refreshToken" in value:
         members["refresh_token"] = value["refreshToken"]

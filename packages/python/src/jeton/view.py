@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 OnStale = Literal["deny", "ask", "allow"]
 """The policy for a stale view.
 
-With `deny` and `ask`, `check` reports no token as active, and `check_or_ask` queries the cluster.
-With `allow`, the view uses old data, and may accept revoked tokens. A view that has never loaded
-accepts no token.
+The values `deny` and `ask` behave alike: the method `check` denies every token, and the method
+`check_or_ask` queries the cluster. With `allow`, the view uses old data, and may accept revoked
+tokens. A view that has never loaded accepts no token.
 """
 
 _TOKEN_TOO_OLD_WARNING = (
@@ -49,7 +49,7 @@ class _RevocationEntry(NamedTuple):
     position: int
     at: int
     until: datetime | None
-    """When all affected access tokens will have expired, or None for never."""
+    """When the last access token affected by this revocation expires, or None for no limit."""
     change: Change
 
 
@@ -59,9 +59,10 @@ class Marks:
     def __init__(self) -> None:
         self._revocations: dict[tuple[str | bytes, ...], _RevocationEntry] = {}
         self._cutoff_field_sets: set[tuple[bool, bool, bool, bool]] = set()
-        """The field combinations that known cutoffs use, so that a check looks up only those.
+        """The combinations of criteria that occur in the known cutoffs.
 
-        Each tuple has one flag each for subject, client, device and session.
+        Each tuple says whether a cutoff specifies a subject, a client, a device and a session. A
+        token check looks up only these combinations, instead of all 16.
         """
 
     def __len__(self) -> int:
@@ -101,18 +102,22 @@ class Marks:
         return (change.kind, change.family or change.session or change.subject)
 
     def forget(self, now: datetime) -> None:
-        """Removes revocations whose affected access tokens have all expired."""
+        """Removes each revocation once all access tokens that it affects have expired."""
         for key, entry in list(self._revocations.items()):
             if entry.until is not None and entry.until <= now:
                 del self._revocations[key]
 
     def judge(self, claims: Claims) -> Access | None:
-        """Returns the first denial that applies, or None, by the rules of `CheckAccess`."""
+        """Returns the denial for a revoked or suspended access token, and otherwise None.
+
+        Applies the same rules as the cluster's `CheckAccess`. The first rule that matches decides.
+        """
         find = self._revocations.get
         if entry := find(("access_token_revoked", claims.jti, claims.client)):
             return _denied(Basis.JTI, entry)
 
-        # A suspension without criteria covers the whole tenant.
+        # Look up a suspension of the whole tenant (both names empty), of the subject and of the
+        # client.
         roots = ("", ""), (claims.subject, ""), ("", claims.client)
         if suspended := [entry for root in roots if (entry := find(("suspended", *root, b"")))]:
             return _denied(Basis.SUSPENSION, *suspended)
@@ -213,8 +218,9 @@ class RevocationView:
                 self._last_heartbeat is not None
                 and self._last_heartbeat.place.cluster != notice.place.cluster
             ):
-                # The snapshot comes from another cluster, which may retain a shorter revocation
-                # history. Accept no token until that cluster has responded to a heartbeat.
+                # The snapshot comes from a different cluster than the view's previous data. That
+                # cluster may retain a shorter revocation history, so accept no token until its
+                # heartbeat response has reported where the history starts.
                 self._last_heartbeat = self._confirmed_at = None
             self._revocations = marks
         elif isinstance(notice, _HeartbeatResponse):
@@ -242,8 +248,9 @@ class RevocationView:
         if not isinstance(claims, Claims):
             raise mistyped("claims", claims, "a jeton.Claims")
 
-        # Read the confirmation time before the revocations, and the clock after them. A process
-        # that is paused in between then treats its view as stale.
+        # The order of the reads matters: first `_confirmed_at`, then the revocations, and then the
+        # clock. If the process is paused between these reads, the pause counts towards the view's
+        # staleness.
         confirmed = self._confirmed_at
         is_loaded = self._last_heartbeat is not None
         denied = self._revocations.judge(claims)
@@ -254,8 +261,9 @@ class RevocationView:
             raise invalid("client", "is empty: name the client that the jti was issued to")
         is_stale = confirmed is None or uptime() - confirmed > self._max_staleness
 
-        # Read the heartbeat response after the revocations. If another thread has just pruned this
-        # token's revocation, the response then reports the token as too old to check.
+        # Read `_last_heartbeat` only after looking up the revocations. Another thread may have just
+        # removed this token's revocation as expired. In that case, the latest heartbeat response
+        # shows that the token is too old to check, so the token is not accepted.
         heartbeat = self._last_heartbeat if is_loaded else None
         if heartbeat is None or (is_stale and self._on_stale != "allow"):
             return Access(active=False, stale=True)
@@ -295,7 +303,8 @@ class RevocationView:
     async def fresh(self, position: int = 0, *, timeout: Seconds | None = None) -> None:
         """Waits until the view is fresh, and has received all revocations up to `position`.
 
-        Raises `DeadlineExceeded`, or what `Tenant.watch` raises if the view has never loaded.
+        Raises `DeadlineExceeded` on timeout. If the view has never loaded, it can also raise the
+        errors of `Tenant.watch`.
         """
         self._tenant._core.notice_fork()
         if self._is_inherited:

@@ -81,8 +81,8 @@ class Change:
     """The type of change.
 
     One of `family_revoked`, `session_ended`, `cutoff`, `reauthentication`, `access_token_revoked`,
-    `suspended` and `resumed`. A cutoff revokes everything older that matches all its non-empty
-    fields.
+    `suspended` and `resumed`. A cutoff revokes everything that began before the cutoff and matches
+    all non-empty fields of this change.
     """
     subject: str = ""
     """The user's ID."""
@@ -114,7 +114,7 @@ class Event:
     Resuming from an event within a snapshot loads a new snapshot. Use `Snapshot.place` instead.
     """
     until: datetime | None
-    """When all affected access tokens will have expired, or None for never."""
+    """When the last access token affected by this event expires, or None if there is no limit."""
     changes: tuple[Change, ...]
     """The revocations, suspensions and resumptions."""
 
@@ -221,7 +221,8 @@ def _parse_change(message: m.RevocationChange) -> Change:
 
 def _parse_event(message: m.RevocationEvent, in_snapshot: bool = False) -> Event:
     # A snapshot's events are not ordered by position, so resuming from one of them could skip
-    # revocations. Give them a cursor that forces a new snapshot.
+    # revocations. Give these events a special cursor: a watch that resumes from it loads a new
+    # snapshot.
     place = (
         replace(Place.of(message.at), cluster=_NO_CLUSTER) if in_snapshot else Place.of(message.at)
     )
@@ -289,7 +290,8 @@ class Watcher:
         """The reason for the latest failover, or empty."""
 
     def __del__(self) -> None:
-        # Without `close`, the event loop would keep the connection open forever.
+        # The watcher was garbage-collected. If `close` was never called, drop the connection here,
+        # because the event loop would keep it open forever.
         if self._open is not None and not self._open.link.broken:
             self._open.link.abandon()
 
@@ -331,8 +333,8 @@ class Watcher:
                 if failure.reason in ("COMPACTED", "WRONG_CLUSTER"):
                     self._snapshot = True
                 self._fail_over(str(error), failure.retry_after or 0.0)
-                # Give up only if a new connection fails. An older connection may have used an API
-                # key that has since been replaced.
+                # Raise the error only if the connection was just opened. An older connection may
+                # have used an API key that has since been replaced, so reconnecting may help.
                 if is_new_connection and (
                     failure.is_denial or failure.reason in _PERMANENT_FAILURES
                 ):
@@ -365,8 +367,8 @@ class Watcher:
         core = self._tenant._core
         self._backoff_signal = core.runtime.signal()
 
-        # Create the signal before checking `_is_closed`. A concurrent `close` is then either seen
-        # here, or interrupts the backoff through the signal.
+        # `_backoff_signal` must exist before this check of `_is_closed`. A concurrent `close` then
+        # either has set `_is_closed` already, or interrupts the backoff through the signal.
         if self._is_closed or await self._backoff_signal.wait(
             max(0.0, self._backoff_until - monotonic())
         ):
@@ -398,8 +400,8 @@ class Watcher:
             link.close()
             if notice is None:
                 raise
-            # The snapshot was received completely, so return it. The next call starts the watch
-            # stream on another node.
+            # The watch stream failed to start, but the snapshot is complete, so return the
+            # snapshot. The next call starts the stream on another node.
             self.place = notice.place
             self.why_left = str(error)
         except BaseException:

@@ -1,4 +1,4 @@
-"""An OAuth server of Flask and Authlib that keeps its tokens in Jeton.
+"""An OAuth server, built with Flask and Authlib, that stores its tokens in Jeton.
 
 Arguments: the port, and nodes of Jeton. conformance/adapters/providers runs it, too, and sets
 TENANT and LIFETIME_S.

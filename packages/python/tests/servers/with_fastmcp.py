@@ -21,7 +21,7 @@ from jeton.mcp import refresh_once
 
 
 class Upstream(TokenVerifier):
-    """Verifies the upstream server's tokens."""
+    """Verifies the tokens of the upstream authorization server, at which users log in."""
 
     async def verify_token(self, token: str) -> AccessToken | None:
         name = token.removeprefix("upstream-")

@@ -34,7 +34,8 @@ def fetch(old: jeton.Grant | None) -> Answer:
 async def refresh(old: jeton.Grant | None) -> Answer:
     """Refreshes the upstream token with asyncio streams.
 
-    A request in a thread would survive the event loop's shutdown even without the vault's help.
+    The test checks that the vault lets a refresh finish when the event loop shuts down. A request
+    in a thread would finish anyway, and so would prove nothing.
     """
     assert old is not None
     refresh_started.set()

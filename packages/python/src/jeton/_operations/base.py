@@ -73,7 +73,8 @@ class RequestSender(ABC):
     def _raise_if_strict(self, error: Error, otherwise: str) -> None:
         """Raises `error` if the tenant is strict.
 
-        If it is not, logs one warning, in which `otherwise` describes what the call does instead.
+        Any other tenant logs a warning once, and the call continues. The warning includes the text
+        `otherwise`, which describes the consequence, such as "it counts as local time".
         """
         if self._is_strict:
             raise error
@@ -83,7 +84,7 @@ class RequestSender(ABC):
             logging.getLogger("jeton").warning("%r: %s. %s", str(error), otherwise, advice)
 
     def _check_not_none(self, values: Mapping[str, object]) -> None:
-        """Checks for revocation criteria or record owners that are None, usually by mistake.
+        """Reports revocation criteria or record roots that are None, which is usually a bug.
 
         A strict tenant raises `InvalidRequest`. Other tenants log a warning.
         """

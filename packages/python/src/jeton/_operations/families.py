@@ -62,7 +62,11 @@ _REQUEST_ID_TTL = 600.0
 
 
 class _Unbound(str):
-    """The type of the default `session`, which tells an omitted argument from an explicit ""."""
+    """The type of the default value of the `session` argument.
+
+    The default equals "", but has its own type. A method can therefore distinguish an omitted
+    `session` from an explicit `session=""`.
+    """
 
 
 _UNBOUND = _Unbound()
@@ -89,13 +93,19 @@ class Code:
     key: Key = field(repr=False)
     """The record's key, or its 16-byte digest."""
     shown: Mapping[str, Key] | None = field(default=None, repr=False)
-    """Values for the record's preconditions. They must match exactly, with no extra names."""
+    """The values to compare with the preconditions that are stored in the record.
+
+    Each precondition needs an equal value under the same name, and no other names are allowed.
+    """
     guesser: Key = field(default=b"", repr=False)
-    """Identifies the caller, such as by IP address, if the kind limits failed lookups."""
+    """Identifies the party that presents the key, such as by its IP address.
+
+    If the record's kind limits failed lookups, the cluster counts the failures per guesser.
+    """
     revoke_on_replay: bool = False
     """Whether a second consumption revokes the family and the grant derived from the record."""
     keep_value: bool = False
-    """Whether later reads still return the value, along with the time of consumption."""
+    """Whether reads of the consumed record still return its value, and the time of consumption."""
 
     def message(self) -> m.Consumption:
         """Converts this value to its protobuf message."""
@@ -295,8 +305,8 @@ class Families(RequestSender):
             self._rotate, presented, request, successor, timeout, request_id, monotonic()
         )
 
-        # A call with its own successor, adoption or request ID needs its own request. Other
-        # concurrent refreshes of the same token can share one request.
+        # Concurrent refreshes of the same token normally share one request. A call that passes
+        # `successor`, `adopt` or `request_id` must send a request of its own.
         if successor is not None or adopt or request_id is not None:
             return await rotate()
         return await self._coalesce(
@@ -334,7 +344,7 @@ class Families(RequestSender):
             seal = sealing.opaque(self.name, token.digest, client, token._bytes)
 
         # Encrypt the successor with a key derived from the presented token. The cluster returns
-        # this ciphertext to callers that present the same token later.
+        # this ciphertext to callers that present the same token again within the grace period.
         sealed = seal.close(
             new_secret._bytes if isinstance(new_secret, OpaqueToken) else new_secret
         )
@@ -359,8 +369,9 @@ class Families(RequestSender):
         if isinstance(token, RefreshToken) and predecessor != (token.family, token.generation):
             raise ProtocolError("the successor is not of the next generation")
 
-        # If the cluster returned this call's own secret, an earlier attempt of this call rotated
-        # the token. Report a replay only if the secret came from another caller.
+        # If the returned successor has the secret that this call generated, an earlier attempt of
+        # this same call rotated the token. Report a replay only if another caller generated the
+        # secret.
         issued.replayed = secret != new_secret
         issued.adopted = response.adopted is not None
         return issued
@@ -368,7 +379,7 @@ class Families(RequestSender):
     def _build_issued(
         self, message: m.IssuedToken, position: int, new_secret: bytes | OpaqueToken
     ) -> Issued:
-        """Assembles a token from its local secret and the fields that the cluster returned."""
+        """Builds the issued refresh token from `new_secret` and the cluster's response."""
         is_opaque = isinstance(new_secret, OpaqueToken)
         if is_opaque == bool(message.mac) or (
             message.mac and (len(message.mac) != 16 or len(message.family_id) != 16)

@@ -181,8 +181,8 @@ class Records(RequestSender):
     ) -> Record | Refusal:
         """Returns the record with `key`, the newest record with `index_key`, or a `Refusal`.
 
-        `include_suspended` also returns a record that a suspension hides. Set it only to find what
-        a logout must end, never to grant access.
+        `include_suspended` also returns a record that a suspension hides. Use this option only to
+        find the records that a logout must revoke, and never to grant access.
 
         * `kind`: the record's kind.
         * `at_least`: allows a stale read that reflects at least this log position.
@@ -222,8 +222,8 @@ class Records(RequestSender):
     ) -> Listing[Record]:
         """Returns an iterator over the records that have an index key.
 
-        `include_suspended` also lists records that a suspension hides. Set it only to find what a
-        logout must end, never to grant access.
+        `include_suspended` also lists records that a suspension hides. Use this option only to find
+        the records that a logout must revoke, and never to grant access.
 
         * `kind`: the record's kind.
         * `index_key`: a secondary key that was set with `index_keys`.
@@ -297,8 +297,9 @@ class Records(RequestSender):
         """Deletes a record, and returns `Deleted` or a `Refusal`.
 
         The cluster still remembers whether the record was consumed. `version` and `created` make
-        the deletion conditional on the record's version and creation position. If a record serves
-        as a lock, `created` prevents releasing a later holder's lock.
+        the deletion conditional on the record's version and creation position. If you use a record
+        as a lock, pass `created`, so that you cannot delete a record that a later holder has
+        created under the same key.
 
         * `kind`: the record's kind.
         * `key`: the record's key, or its 16-byte digest.
@@ -348,7 +349,9 @@ class Records(RequestSender):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Collected | Refusal:
-        """Deletes up to 1,000 retained expired records, and returns `Collected` or a `Refusal`.
+        """Deletes up to 1,000 expired records of a kind that retains records after their expiry.
+
+        Returns `Collected` or a `Refusal`.
 
         * `kind`: the record's kind.
         * `before`: only records that expired before this time are deleted.

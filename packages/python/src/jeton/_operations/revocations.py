@@ -59,8 +59,9 @@ class Revocations(RequestSender):
     ) -> Revocation | Refusal:
         """Revokes a refresh token's family (RFC 7009), and returns a `Revocation` or a `Refusal`.
 
-        Spent tokens work, too. An unknown token succeeds with the result `UNKNOWN`. A malformed
-        token is refused with `NOT_FOUND`, because the intended token may still be active.
+        A spent token also revokes its family. An unknown token succeeds with the result `UNKNOWN`.
+        A malformed token is refused with `NOT_FOUND`, because the token that the caller meant to
+        revoke may still be active.
 
         * `token`: the refresh token that the client presented.
         * `client`: the OAuth client's ID.
@@ -264,7 +265,9 @@ class Revocations(RequestSender):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Done | Refusal:
-        """Revokes everything from a subject's earlier authentications. Returns `Done` or `Refusal`.
+        """Forces a subject to authenticate again, and returns `Done` or a `Refusal`.
+
+        Revokes everything that was issued for an authentication that happened before this call.
 
         * `subject`: the user's ID.
         * `reason`: a description that later refusals include.
@@ -373,11 +376,12 @@ class Revocations(RequestSender):
 
         * `timeout`: the time limit, including retries. Default: the client's.
 
-        Read it before you check the user's credentials. A revocation between that check and the
-        creation of the family or session then applies, too. Raises `Error` if the call fails or the
-        tenant does not exist.
+        Read the position before you check the user's credentials. A revocation between that check
+        and the creation of the family or session then also applies to the new family or session.
+        Raises `Error` if the call fails or the tenant does not exist.
         """
-        # Check empty claims, only to get the log position that comes with the response.
+        # Every `CheckAccess` response includes the current log position. Send a check with empty
+        # claims to get that position, and ignore the check's result.
         request = m.CheckAccessRequest(tokens=[m.AccessClaims()])
         response = await self._request(m.CHECK_ACCESS, request, timeout)
         return unwrap(
@@ -445,7 +449,8 @@ class Revocations(RequestSender):
     def _zoned_unix_ms(self, at: datetime | float | None, field: str) -> int | None:
         """Converts a time to Unix milliseconds, and warns or raises if it has no time zone.
 
-        Such a time is read as local time, so a revocation could miss tokens.
+        A `datetime` without a time zone is read as local time. If the caller meant UTC, the
+        revocation would use the wrong time, and could miss tokens.
         """
         if isinstance(at, datetime) and at.utcoffset() is None:
             error = invalid(field, "has no time zone: give one, such as timezone.utc")

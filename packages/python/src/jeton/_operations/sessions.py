@@ -101,9 +101,10 @@ class Sessions(RequestSender):
     ) -> TouchedSession | Refusal:
         """Restarts a session's idle timeout, and returns `TouchedSession` or a `Refusal`.
 
-        Changing `attributes` or `payload` requires the current `version`. `client` adds a client
-        without a refresh token to those that `end_session` returns. `proof` records a new
-        authentication. Neither `client` nor `proof` requires `version`.
+        Changing `attributes` or `payload` requires the current `version`. Pass `client` for an
+        OAuth client that uses the session without a refresh token, so that `end_session` lists it
+        among the clients to notify. `proof` records a new authentication. Neither `client` nor
+        `proof` requires `version`.
 
         * `session`: the session's ID.
         * `timeout`: the time limit, including retries. Default: the client's.

@@ -133,9 +133,10 @@ class AsyncLink(Link, asyncio.Protocol):
 
 
 class _Signal(Signal):
-    """An event flag that shielded work can wait for while the event loop shuts down.
+    """An event flag that a task can still wait for while the event loop shuts down.
 
-    It avoids `asyncio.wait_for`, whose helper task `asyncio.run` would cancel at exit.
+    The class does not use `asyncio.wait_for`, because that function starts a helper task, which
+    `asyncio.run` would cancel at exit.
     """
 
     def __init__(self) -> None:
@@ -164,9 +165,9 @@ class _Signal(Signal):
 class _ShieldedTask(asyncio.Task[T]):
     """A task that delays the shutdown of its event loop.
 
-    `asyncio.run` cancels the remaining tasks while the loop is stopped, and then awaits them. Only
-    that cancellation is deferred. Cancellations from a running loop, such as timeouts, work as
-    usual.
+    At exit, `asyncio.run` cancels the remaining tasks while the loop is stopped, and then awaits
+    them. This task defers such a cancellation, so that its work can finish first. Cancellations
+    from a running loop, such as timeouts, work as usual.
     """
 
     def cancel(self, msg: Any | None = None) -> bool:
@@ -244,7 +245,8 @@ class AsyncRuntime(Runtime):
             return link
 
         # Before Python 3.12, `wait_for` wraps a coroutine in a task that `asyncio.run` cancels at
-        # exit. Pass a shielded task, so that shielded work can still connect during shutdown.
+        # exit. Pass a `_ShieldedTask`, which defers that cancellation. Work that must finish during
+        # shutdown, such as saving a refreshed token, can then still connect.
         work = (
             connecting() if sys.version_info >= (3, 12) else _ShieldedTask(connecting(), loop=loop)
         )

@@ -239,7 +239,7 @@ class BlockingLink(Link):
                 self._hand_off_reading()
 
     def _hand_off_reading(self) -> None:
-        """Wakes a sleeping thread to read, if there is one."""
+        """Wakes one waiting thread, if there is any, so that it takes over reading the socket."""
         if self.broken:
             self._close_sockets()
         if self._sleepers:
@@ -269,8 +269,9 @@ class BlockingLink(Link):
             finally:
                 self._write_lock.release()
 
-            # A thread that finds the write lock taken returns without sending. So repeat the loop
-            # until the queue is empty or the connection has broken.
+            # Another thread may have queued data and returned without sending it, because this
+            # thread held the write lock. So repeat the loop until the queue is empty or the
+            # connection has broken.
             if self.broken:
                 self._close_sockets()
                 return
@@ -278,10 +279,11 @@ class BlockingLink(Link):
                 return
 
     def poll_idle(self) -> None:
-        """Reads from an idle connection, because nodes disconnect clients that ignore pings.
+        """Reads from an idle connection, and responds to the node's pings.
 
-        Also pings the node, because calls with short timeouts end before they can detect that it
-        has stopped responding.
+        A node disconnects clients that ignore its pings. This method also pings the node, to detect
+        that the node has stopped responding. Calls with short timeouts end too early to detect
+        that.
         """
         if self.broken or not self._read_lock.acquire(blocking=False):
             return
@@ -314,7 +316,7 @@ class BlockingLink(Link):
             if self._write_lock.acquire(blocking=False):
                 self._in.close()
                 self._out.close()
-                # Both locks stay held, so that no thread uses the closed sockets.
+                # Never release the read and write locks, so that no thread uses the closed sockets.
             else:
                 self._read_lock.release()
 
@@ -392,7 +394,10 @@ _worker_finalizer: Any = None
 
 
 def _register_worker_finalizer() -> None:
-    """Makes a `multiprocessing` worker wait for shielded work at exit. Workers skip `atexit`."""
+    """Makes a `multiprocessing` worker call `_join_shielded_threads` when it exits.
+
+    A finalizer is necessary because such workers do not run `atexit` handlers.
+    """
     global _worker_finalizer
     from multiprocessing.util import Finalize
 
@@ -403,7 +408,7 @@ def _register_worker_finalizer() -> None:
 
 @atexit.register
 def _join_shielded_threads() -> None:
-    """Joins the threads of shielded work, for at most `SHUTDOWN_TIMEOUT`."""
+    """Waits for the threads started with `shielded=True`, for at most `SHUTDOWN_TIMEOUT`."""
     end = monotonic() + SHUTDOWN_TIMEOUT
     for thread in list(_shielded_threads):
         thread.join(max(0.0, end - monotonic()))

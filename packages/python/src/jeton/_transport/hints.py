@@ -13,7 +13,7 @@ from jeton._transport.settings import ENDPOINTS_MAX, Address, Settings
 UNREACHABLE_BACKOFF = 5.0
 """Seconds for which an unreachable address is skipped."""
 _STATUS_REQUEST_INTERVAL = 1.0
-"""Minimum seconds between status requests that verify an unknown address."""
+"""Minimum seconds between status requests that check whether an unknown address is a member."""
 
 
 class Hints:

@@ -1,6 +1,7 @@
 """HTTP/2 header compression (RFC 7541).
 
-Headers are exchanged once per stream, so operations on the pipeline never reach this module.
+Headers are exchanged once per stream, so this module does no work for the individual operations
+that share a stream.
 """
 
 from __future__ import annotations

@@ -71,7 +71,8 @@ class Tls:
 
 
 def _no_passphrase() -> NoReturn:
-    # Without this callback, OpenSSL would prompt on the terminal.
+    # The private key is encrypted. Without this callback, OpenSSL would prompt for its password on
+    # the terminal.
     raise ValueError(
         "the key is protected by a passphrase: pass an ssl.SSLContext that has loaded it"
     )

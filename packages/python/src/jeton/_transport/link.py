@@ -70,7 +70,7 @@ class Link(ABC):
 
     @property
     def not_started(self) -> Failure | None:
-        """The `NOT_STARTED` failure of a node that has no cluster yet, or None."""
+        """Returns the `NOT_STARTED` failure if the node has no cluster yet, otherwise None."""
         refused = self.pipeline.refused if self.pipeline else None
         return refused if refused and refused.reason == "NOT_STARTED" else None
 
@@ -105,7 +105,7 @@ class Link(ABC):
             raise NotSent("it did not answer in time")
 
     async def call(self, request: Request, deadline: float) -> bytes:
-        """Makes one attempt at a pipelined operation. Raises `CallError` on failure."""
+        """Sends an operation once, on the shared stream. Raises `CallError` on failure."""
         pipeline = self.pipeline
         if pipeline is None or self.broken:
             raise NotSent(self.broken or "the connection is not open")
@@ -186,12 +186,13 @@ class Link(ABC):
 
 
 class Call(Sink):
-    """A gRPC call on a separate HTTP/2 stream, outside the pipeline."""
+    """A gRPC call with its own HTTP/2 stream, apart from the stream that operations share."""
 
     def __init__(self, link: Link, path: str, message: bytes, timeout: float | None = None) -> None:
         """Starts the call, and sends its first message.
 
-        A call with a `timeout` sends no further messages, so its stream is half-closed.
+        If `timeout` is given, `message` is the call's only request, and the stream is half-closed
+        after it.
         """
         self._link = link
         self._messages: deque[bytes] = deque()

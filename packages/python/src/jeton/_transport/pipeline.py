@@ -4,8 +4,8 @@ Batching adds no delay: `flush` sends all queued operations as soon as the strea
 operation's age and timeout are encoded at that moment, so they include the time in the queue.
 
 An oversized message fails the whole stream. Operations that exceed `OPERATION_BYTES_MAX` are
-therefore rejected locally. If a node has a lower limit, only the largest operation fails, and the
-others are resent.
+therefore rejected locally. If a node has a lower limit and rejects a message, the client fails only
+the largest operation in flight, and resends the other operations.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ OPERATIONS_MAX = 1_024
 MESSAGE_BYTES = 64 * 1024
 """The size in bytes at which a batch is considered full."""
 OPERATION_BYTES_MAX = 4 * 1024 * 1024 - 1024
-"""Maximum size of an operation. It exceeds the nodes' default message limit."""
+"""Maximum size of an operation that the client sends. By default, nodes have a lower limit."""
 _ALWAYS_ACCEPTED_BYTES = 128 * 1024
 """A message size that every node accepts, whatever its configuration."""
 _TAG = b"\x08"
 _FAILURE = b"\x12"
-"""Protobuf keys of the `tag` and `failure` fields of a result."""
+"""The protobuf keys of a result's `tag` field (`_TAG`) and `failure` field (`_FAILURE`)."""
 
 
 def _trace_parent() -> bytes:
@@ -64,9 +64,9 @@ class Request:
     """The parts of a request that all its attempts share."""
 
     key: bytes
-    """The protobuf key of the operation's field in pipeline messages."""
+    """The protobuf key (field number and wire type) that identifies the operation."""
     head: bytes
-    """The message's first field: the tenant."""
+    """The request's first protobuf field, already encoded. It holds the tenant's name."""
     name: bytes | None
     """The 16-byte request ID, or None for a read."""
     rest: bytes | Callable[[], bytes]
@@ -77,12 +77,12 @@ class Request:
     """The caller's OpenTelemetry span, encoded as the `traceparent` field, or empty."""
 
     def encode(self, now: float) -> bytes:
-        """Encodes the request with its age at `now`."""
+        """Encodes the request. A write includes its age: the time since its first attempt."""
         rest = self.rest if isinstance(self.rest, bytes) else self.rest()
         if self.name is None:
             return self.head + rest
-        # Encode field 2 by hand. It contains the request ID (key 0x0a) and, unless it is zero, the
-        # age in milliseconds (key 0x10).
+        # Encode protobuf field 2 by hand. It contains the request ID (key 0x0a) and the
+        # milliseconds since the first attempt (key 0x10). An age of zero is omitted.
         age = max(0, int((now - self.first) * 1000))
         if not age:
             return b"%b\x12\x12\x0a\x10%b%b" % (self.head, self.name, rest)
@@ -173,7 +173,8 @@ class Pipeline(Sink):
         request = slot.request
         body = request.encode(now)
         remaining = max(1, int((slot.deadline - now) * 1000))
-        # Encode an `Operation` by hand: tag (key 0x08), timeout (key 0x10), span and request.
+        # Encode the protobuf message `Operation` by hand. Its fields are the tag that the response
+        # repeats (key 0x08), the timeout (key 0x10), the trace context and the request.
         head = b"\x08%b\x10%b%b%b%b" % (
             varint(slot.tag),
             varint(remaining),

@@ -1,10 +1,11 @@
 """The retry policy: which failures are retried, with what backoff, and the final error.
 
-* A request that was never sent, or is reported as `not_executed`, had no effect.
-* Broken connections, timeouts, overload, `UNAVAILABLE` and `CANCELLED` are retried with the same
-  request ID. Unless the first rule applies, their outcome is unknown.
-* A family's rotation limit is retried only after an attempt with an unknown outcome.
-* Other failures are final. `INTERNAL` makes the outcome unknown.
+* A request that was never sent, or is reported as `not_executed`, had no effect. * Broken
+connections, timeouts, overload, `UNAVAILABLE` and `CANCELLED` are retried with the same request ID.
+The outcome of such an attempt is unknown, unless the request was never sent or is reported as
+`not_executed`. * A call that exceeds a family's rate limit for rotations is retried only if an
+earlier attempt had an unknown outcome. * Other failures are final. `INTERNAL` makes the outcome
+unknown.
 
 Once an attempt's outcome is unknown, later failed attempts cannot change that. Only a response
 shows whether the operation took effect.
@@ -52,7 +53,7 @@ class RetryDecision:
     backoff: float
     """Seconds to wait before the next attempt."""
     leader: str | None = None
-    """The leader address that the failure reported. It is not verified yet."""
+    """The leader's address according to the failure, not yet checked against the member list."""
 
 
 class Retry:
@@ -88,14 +89,17 @@ class Retry:
         return self._attempt_deadline
 
     def redirect(self, backoff: float) -> float:
-        """Counts a redirect, and returns its delay: 0 the first time, and then `backoff`."""
+        """Counts a redirect to the leader, and returns the seconds to wait before following it.
+
+        The delay is 0 for a call's first redirect, and `backoff` for later redirects.
+        """
         self._redirects += 1
         return backoff if self._redirects > 1 else 0.0
 
     def decide(self, error: CallError, now: float) -> RetryDecision:
         """Decides how to retry a failed attempt. Raises `errors.Error` if the failure is final."""
         # A node reports `DEADLINE_EXCEEDED` slightly before the attempt's deadline, so count that
-        # failure as a timeout regardless of the time.
+        # failure as a timeout even if the deadline has not passed yet.
         is_late = isinstance(error, CallFailed) and error.failure.code == Code.DEADLINE_EXCEEDED
         # `TimedOut` counts even before the deadline, because timers can fire slightly early.
         self._timeouts += is_late or isinstance(error, TimedOut) or now >= self._attempt_deadline
@@ -134,8 +138,8 @@ class Retry:
         try:
             decision = self._back_off(failure.retry_after or 0.0, failure.message, now)
         except errors.Error:
-            # No time remains for a backoff. Retry only for the first redirect to the leader, which
-            # is followed immediately.
+            # No time remains for a backoff, so the call normally fails here. The exception is the
+            # call's first redirect to the leader, which needs no backoff.
             if not hint or self._redirects or now >= self.deadline:
                 raise
             decision = RetryDecision(max(0.0, self.deadline - now))
@@ -156,8 +160,8 @@ class Retry:
             self._previous_error = reason
             return RetryDecision(backoff)
 
-        # Also report the previous error, which is more informative if the last attempt only timed
-        # out.
+        # Include an earlier attempt's error in the message. If the last attempt merely timed out,
+        # the earlier error explains more.
         previous_error = self._cluster_message or self._previous_error
         if previous_error and previous_error != reason:
             reason = f"{reason}; before it: {previous_error}"

@@ -91,7 +91,7 @@ class Router:
         return await self._retry(lambda link, end: link.call(request, end), retry, tried)
 
     async def call_unary(self, path: str, message: bytes, deadline: float) -> bytes:
-        """Makes a read-only unary call outside the pipeline, with retries."""
+        """Makes a read-only unary gRPC call on a stream of its own, with retries."""
         retry = Retry(False, deadline, deadline - monotonic())
         return await self._retry(lambda link, end: link.call_unary(path, message, end), retry)
 
@@ -124,7 +124,11 @@ class Router:
         retry: Retry,
         tried: tuple[float, Link, CallError] | None = None,
     ) -> bytes:
-        """Runs the retry loop. `tried` is the start time, link and error of a prior attempt."""
+        """Makes attempts until one succeeds, or `retry` raises the final error.
+
+        If the caller has already made a failed attempt, `tried` holds that attempt's start time,
+        connection and error.
+        """
         leader: Address | None = None
         link: Link | None
         while True:
@@ -171,7 +175,8 @@ class Router:
     async def _link_to(self, leader: Address | None, end: float) -> Link:
         """Returns a connection to `leader` if it is reachable, and otherwise to any node."""
         if leader is not None:
-            # Spend at most half of the time on the leader, to leave time for another node.
+            # Spend at most half of the remaining time on connecting to the leader, to leave time
+            # for trying another node.
             now = monotonic()
             leader_deadline = now + (end - now) / 2
             await self._acquire_connect_lock(leader_deadline)
@@ -180,8 +185,8 @@ class Router:
                 if self.hints.may_call(leader, monotonic()):
                     return await self._open(leader, leader_deadline)
             except CallError:
-                # Mark the leader as unreachable only if connecting failed before the time limit,
-                # because the caller's limit may simply be too short.
+                # Mark the leader as unreachable only if connecting failed before `leader_deadline`.
+                # A timeout may only mean that the caller allowed too little time.
                 if monotonic() < leader_deadline:
                     self.hints.unreachable(leader, monotonic())
             finally:
@@ -235,8 +240,8 @@ class Router:
                     return link
                 unstarted_link = link
 
-            # If the only reachable nodes have no cluster yet, return one, so that the caller gets
-            # its `NOT_STARTED` failure.
+            # If the only reachable nodes have no cluster yet, return the connection to one of them,
+            # so that the caller gets that node's `NOT_STARTED` failure.
             if unstarted_link is not None:
                 return unstarted_link
             raise NotSent("; ".join(failures))
@@ -264,8 +269,9 @@ class Router:
         now = monotonic()
         time_limit = self.settings.connect_timeout
         if self.runtime.loop() is None and end - now > 0.9 * time_limit:
-            # A blocking caller cannot be cancelled, and this caller has time for the handshake. So
-            # connect directly, without a background thread.
+            # Connect on the caller's thread. A background thread is needed only if the caller may
+            # stop waiting early. A blocking caller cannot be cancelled, and this caller's deadline
+            # leaves enough time for the handshake.
             return await self.runtime.connect(address, self.settings, min(end, now + time_limit))
 
         connect = partial(self.runtime.connect, address, self.settings, now + time_limit)
@@ -285,8 +291,8 @@ class Router:
             link.close()
             return known
         self._links[address] = link
-        # Check only after storing the link. If another thread is closing the client, either that
-        # thread sees the link, or this thread sees `is_closed`.
+        # Check `is_closed` only after storing the link. If another thread is closing the client,
+        # either that thread sees the link, or this thread sees `is_closed`.
         if self.is_closed:
             link.close()
         return link
@@ -306,7 +312,10 @@ class Router:
             self._links.pop(address).close()
 
     async def _resolve_leader_hint(self, hint: str, link: Link, deadline: float) -> Address | None:
-        """Verifies a leader hint, and returns its address, or None to ignore the hint."""
+        """Parses the leader address that a node reported, and checks that it is a known node.
+
+        Returns the address, or None if the client should not follow the redirect.
+        """
         try:
             leader = Address.parse(hint)
         except ValueError:
@@ -322,7 +331,8 @@ class Router:
     def _select_node_if_due(self, link: Link) -> None:
         if monotonic() >= self._next_selection_at and link is self._current:
             self._next_selection_at = monotonic() + _NODE_SELECTION_INTERVAL
-            # Threads cannot start during interpreter shutdown. That must not fail the call.
+            # Ignore the `RuntimeError` from starting a thread during interpreter shutdown, because
+            # this background work is optional, and must not fail the call.
             with suppress(RuntimeError):
                 self.runtime.start(partial(self._select_node, link), "jeton-scout")
 
@@ -355,7 +365,8 @@ class Router:
         except CallError:
             return None
 
-        # Trust only a configured endpoint for the cluster ID. Ignore other clusters' members.
+        # Learn the cluster ID only from a configured endpoint. Ignore the member list of any node
+        # that reports a different cluster ID.
         if status.members and link.address in self.settings.addresses:
             self.settings.cluster = status.cluster_id
         if not status.members or status.cluster_id != self.settings.cluster:

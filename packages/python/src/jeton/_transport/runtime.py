@@ -19,9 +19,15 @@ from jeton._transport.link import Link
 from jeton._transport.settings import Address, Settings
 
 SHUTDOWN_TIMEOUT = 60.0
-"""Seconds for which a closing event loop, client or process waits for shielded work."""
+"""Seconds for which shutdown waits for background work started with `shielded=True`.
+
+The limit applies when an event loop ends, a client is closed, or the process exits.
+"""
 Cancel = Callable[[], object]
-"""Cancels a task. It has no effect on threads, which must check for shutdown themselves."""
+"""A function that cancels background work.
+
+In the blocking runtime, the function does nothing, so a thread must check for shutdown itself.
+"""
 
 
 class Signal(ABC):
@@ -50,8 +56,8 @@ class Mutex:
     async def acquire(self, deadline: float) -> bool:
         """Acquires the lock. Returns False on timeout."""
         while True:
-            # Clear the signal before trying the lock. Clearing it afterwards could erase the
-            # notification of a release that happened in between.
+            # Clear `_released` before trying to acquire the lock. In the opposite order, the holder
+            # could release the lock between the two steps, and this caller would miss the wakeup.
             self._released.clear()
             if self._lock.acquire(blocking=False):
                 return True
@@ -75,7 +81,7 @@ class Runtime(ABC):
         return None
 
     def post(self, loop: AbstractEventLoop, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Starts shielded work in another event loop, unless that loop is closed."""
+        """Starts `work` with `shielded=True` in another event loop, unless that loop is closed."""
         raise NotImplementedError
 
     @abstractmethod
@@ -85,7 +91,7 @@ class Runtime(ABC):
     async def connect(
         self, address: Address, settings: Settings, deadline: float, *, pipeline: bool = True
     ) -> Link:
-        """Connects to a node, and optionally opens the pipeline.
+        """Connects to a node, and optionally opens the stream that all operations share.
 
         Raises `NotSent` if the node is unreachable, and `CallFailed` if it rejects the credentials.
         """
@@ -119,6 +125,6 @@ class Runtime(ABC):
     ) -> Cancel:
         """Starts `work` in the background, and returns a function that cancels it.
 
-        With `shielded`, event loop and interpreter shutdown wait up to `SHUTDOWN_TIMEOUT` for the
-        work.
+        If `shielded` is true, the work delays the shutdown of the event loop or the interpreter
+        until it has finished, for at most `SHUTDOWN_TIMEOUT`.
         """

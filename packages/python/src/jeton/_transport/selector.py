@@ -35,7 +35,10 @@ class NodeSelector:
         self._cancels: dict[Address, Cancel] = {}
 
     async def survey(self, current: Address, end: float) -> None:
-        """Measures all endpoints with outdated latencies in parallel, waiting until `end`."""
+        """Measures the latency of each endpoint whose measurement is due, in parallel.
+
+        Waits for the results until the deadline `end`.
+        """
         if list(self._next_measurement_at) == [current]:
             return
         due = {
@@ -54,8 +57,8 @@ class NodeSelector:
     def choose(self, current: Address, leader: Address | None) -> Address:
         """Returns the node to call.
 
-        Prefers the leader, and then the current node, if its latency is close to the lowest.
-        Otherwise returns the node with the lowest latency.
+        Returns the leader if its latency is close to the lowest latency. The second choice is the
+        current node, on the same condition. Otherwise returns the node with the lowest latency.
         """
         latencies = dict(self._latencies)
         nearest = min(latencies, key=latencies.__getitem__)
@@ -91,7 +94,7 @@ class NodeSelector:
         latency = inf
         with suppress(CallError):
             latency = await self._time_calls(address)
-        # Discard the measurement if the node has failed since it started.
+        # Discard the result if a call to the node failed while the measurement was running.
         if self._next_measurement_at[address] == inf:
             self._latencies[address] = latency
             self._next_measurement_at[address] = monotonic() + (

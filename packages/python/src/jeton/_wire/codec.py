@@ -41,7 +41,7 @@ class Message:
 
 
 class Operation(Generic[Q, R]):
-    """An operation of the pipeline."""
+    """Describes one API operation, such as `Rotate`: its protobuf field and response decoder."""
 
     __slots__ = ("decode", "key", "name", "named")
 
@@ -49,11 +49,14 @@ class Operation(Generic[Q, R]):
         self.name = name
         """The operation's name in the .proto file."""
         self.key = varint(number << 3 | 2)
-        """The protobuf key of the operation's field in pipeline messages."""
+        """The protobuf key (field number and wire type) that identifies the operation."""
         self.decode = decode
         """Decodes the operation's response."""
         self.named = named
-        """Whether the operation is a write, and so carries a request ID and an age."""
+        """Whether the operation is a write.
+
+        A write carries a request ID, and the time that has passed since its first attempt.
+        """
 
 
 def varint(number: int) -> bytes:

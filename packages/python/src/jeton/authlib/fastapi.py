@@ -11,7 +11,8 @@ def token(request: Annotated[OAuth2Request, Depends(server.posted)]) -> Response
 ```
 """
 
-# FastAPI evaluates annotations at runtime, so this module does not postpone them.
+# This module omits `from __future__ import annotations`, because FastAPI evaluates annotations at
+# runtime.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -65,8 +66,9 @@ class _Request(OAuth2Request):
 class AuthorizationServer(_AuthorizationServer):
     """An Authlib server for FastAPI. Register grants and endpoints as usual.
 
-    Routes get their request from one of the dependencies `server.asked` and `server.posted`. Write
-    them with `def`, not `async def`: the store waits for the cluster.
+    Routes get their request from one of the dependencies `server.asked` and `server.posted`. Define
+    the routes with `def`, not `async def`, because the store blocks its thread while it calls the
+    cluster.
     """
 
     def __init__(

@@ -42,7 +42,7 @@ _POLL_KIND = "authlib/poll"
 _NONCE_KIND = "authlib/nonce"
 _ASSERTION_KIND = "authlib/assertion"
 _DAY = 86_400
-"""One day in seconds: the retention of nonces, and of access tokens after their expiry.
+"""One day in seconds. Nonces are kept this long, and so are access tokens after they expire.
 
 An expired access token is retained so that a client can still present it to log out.
 """
@@ -107,7 +107,7 @@ class Store:
     def _client(self, client_id: str) -> Any:
         return None if self._load_client is None else self._load_client(client_id)
 
-    # Tokens.
+    # Access tokens and refresh tokens.
 
     def save_token(self, token: dict[str, Any], request: Any) -> None:
         """Stores a new token response, and replaces its refresh token with one from the cluster.
@@ -164,7 +164,7 @@ class Store:
     def _rotate(self, token: dict[str, Any], presented: Token, client: str) -> bytes:
         """Rotates the refresh token, and returns its family ID.
 
-        If the grant issues no new refresh token, the old token is only validated.
+        If Authlib's token response contains no new refresh token, the old token is only validated.
         """
         if "refresh_token" not in token:
             return _require_granted(self._tenant.validate(presented.text, client)).id
@@ -285,12 +285,13 @@ class Store:
         )
         if hidden is not None:
             return self._token_from_record(text, hidden)
-        # Nodes of release 0.3.0 can't return a suspended record, but can delete one. Delete the
-        # token's record, so that the token stays revoked after the suspension.
+        # The token may be suspended: nodes of release 0.3.0 can't return a suspended record, but
+        # can delete one. Delete the token's record, so that the token does not become valid again
+        # when the suspension is lifted.
         unwrap(self._tenant.delete_record(_ACCESS_KIND, text))
         return None
 
-    # Codes.
+    # Authorization codes.
 
     def save_code(self, code: str, request: Any) -> None:
         """Stores a new authorization code."""
@@ -333,7 +334,8 @@ class Store:
         A used code is returned, too. `save_token` rejects it after Authlib's PKCE check.
         """
         record = self._get(_CODE_KIND, text)
-        # An empty value means that the code was used under an earlier release, which erased it.
+        # Earlier releases erased a code's value when they consumed the code, so an empty value
+        # means that the code was already used.
         if record is None or not record.value:
             return None
 
@@ -355,11 +357,11 @@ class Store:
         )
 
     def is_first(self, client: str, jti: str, ends: float, issued_at: float | None = None) -> bool:
-        """Records a client assertion until `ends`, and returns whether this is its first use."""
+        """Returns whether a client assertion is new, and remembers it until the time `ends`."""
         seen = self._tenant.seen_once(_ASSERTION_KIND, client, jti, ends, issued_at=issued_at)
         return accepted(seen) is not None
 
-    # Devices.
+    # Device authorization grant (RFC 8628).
 
     def save_device(self, client: str, scope: str | None, data: dict[str, Any]) -> None:
         """Stores a pending device authorization."""
@@ -440,8 +442,9 @@ class Store:
             waiting = self._get(_DEVICE_KIND, device)
             if waiting is None:
                 return False
-            # Recreate the device record, so that the login counts as starting now. Otherwise, a
-            # revocation before the approval, such as a password reset, would revoke the new login.
+            # Recreate the device code's record, so that the login counts as starting now.
+            # Otherwise, a revocation between the device's request and the user's approval, such as
+            # for a password reset, would also revoke the new login.
             steps += [
                 step.delete_record(_DEVICE_KIND, device),
                 step.put_record(
@@ -468,7 +471,7 @@ class Store:
         return None if record is None else self._open(_DECISION_KIND, key, record, opener)
 
     def _user_code_secrets(self, user_code: str) -> tuple[bytes, Secret]:
-        """Derives a user code's record key and decryption secret from the pepper."""
+        """Derives a record's lookup key and decryption secret from a user code and the pepper."""
         if self._pepper is None:
             raise invalid("pepper", "is needed for devices: give at least 16 random bytes")
         # Ignore case and separators in the user's input.

@@ -17,7 +17,8 @@ The guard calls the cluster only to refresh, or if its revocation view cannot de
 Callers that can't be checked are refused.
 """
 
-# FastAPI evaluates annotations at runtime, so this module does not postpone them.
+# This module omits `from __future__ import annotations`, because FastAPI evaluates annotations at
+# runtime.
 import asyncio
 import json
 import logging
@@ -254,7 +255,8 @@ class Guard(SecurityBase):
             return Claims(
                 subject=text("sub"),
                 client=client,
-                # A `jti` is scoped to its client, so omit it if the client is unknown.
+                # A `jti` is revoked together with a client ID, so omit the `jti` if the token names
+                # no client.
                 jti=client and text("jti"),
                 device=text(self._device_claim),
                 session=text("sid"),
@@ -290,8 +292,8 @@ class Guard(SecurityBase):
         if tokens is None:
             return None
 
-        # Set the cookies even if the response has no access token, because the old refresh token
-        # may be spent.
+        # Set the cookies even if the response has no access token. The old refresh token may be
+        # spent, so the browser must receive the new refresh token.
         token: str = tokens.get("access_token") or ""
         cookies[self._cookie] = token
         cookies[self._refresh_cookie] = tokens.get("refresh_token") or old
@@ -306,20 +308,23 @@ class Guard(SecurityBase):
         tenant = self._tenant
         name = f"guard/{digest(old).hex()}"
 
-        # Pad a short token to the minimum length of a secret. This weakens nothing, because an
-        # attacker who can guess the token could also refresh it directly.
+        # The old refresh token is the secret that encrypts the shared response. Pad a short token
+        # to the minimum length of a secret. Padding is safe, because an attacker who can guess the
+        # token could also exchange it at the issuer.
         secret = encoded(old.ljust(_SECRET_BYTES_MIN, "\0"))
         found = await flight.join(tenant, name, secret, ttl=TTL, after=0, timeout=_REFRESH_TIMEOUT)
         if isinstance(found, flight.Landed):
-            # Other client libraries may publish null for a refused refresh.
+            # Jeton's libraries for other languages may share the JSON value null as the result of a
+            # refused refresh.
             shared: dict[str, Any] | None = json.loads(found.result)
             return shared
 
         try:
-            # Check the lease only before the exchange. Interrupting the exchange after a lost lease
-            # would lose the new tokens.
+            # Check that the lock is still held, but only before the exchange. Interrupting a
+            # running exchange because the lease has expired would lose the new tokens.
             found.check()
-            # A refusal is not published: the next caller asks the issuer again.
+            # Share only a successful response with the waiting callers. After a refusal, the next
+            # caller sends its own request to the issuer.
             if tokens := dict(await self._refresh(old) or {}):
                 result = json.dumps(tokens, default=str).encode()
                 await flight.land(

@@ -1,4 +1,7 @@
-"""Caches an issuer's signing keys, and refetches them periodically and for unknown keys."""
+"""Caches an issuer's signing keys.
+
+The keys are refetched periodically, and when a token is signed with an unknown key.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ KeySource = KeySet | str | Callable[[], Awaitable[KeySet]]
 """A key set, its URL (`jwks_uri`), or an async function that returns it."""
 
 _FETCH_INTERVAL_MIN = 10.0
-"""Minimum seconds between fetches triggered by unknown keys."""
+"""Minimum seconds between key set fetches caused by tokens with an unknown signing key."""
 _FETCH_TIMEOUT = 5.0
 _CACHE_TTL = 300.0
 """Seconds for which keys are cached. A key that the issuer withdraws is accepted for this long."""
@@ -72,8 +75,9 @@ class Keys:
         cached_jwks = self._jwks
         claims = verify()
 
-        # The token's key is in the cache if its `kid` matches or its signature is valid. Otherwise,
-        # the issuer may have a new key, so refetch the keys early.
+        # The token's signing key counts as cached if a cached key has the token's `kid`, or
+        # verifies the token's signature. Otherwise, the issuer may have a new key, so refetch the
+        # keys before the cache expires.
         is_kid_cached = kid is not None and any(jwk.get("kid") == kid for jwk in cached_jwks)
         await self._renew(is_kid_cached or claims is not None)
         if self._jwks is not cached_jwks:
@@ -87,7 +91,8 @@ class Keys:
             parsed = self._parsed_keys[algorithm] = []
             for jwk in self._jwks:
                 if jwk.get("alg", algorithm) == algorithm:
-                    # PyJWT refuses a key of another type than the algorithm's.
+                    # Skip keys whose type does not fit the algorithm, for which PyJWT raises an
+                    # error.
                     with suppress(jwt.PyJWTError, ValueError):
                         parsed.append(jwt.PyJWK(dict(jwk), algorithm))
         return self._parsed_keys[algorithm]
