@@ -1,8 +1,9 @@
 /**
  * Validates argument objects at run time, because JavaScript callers can pass any value.
  *
- * An invalid field is an error. If it were treated as omitted, a code could never expire, a revocation could
- * match other users, or a revoked token could count as active.
+ * An invalid field is an error. If it were treated as omitted, an authorization code might be
+ * stored without an expiry, a revocation could match other users, or a revoked token could count as
+ * active.
  */
 
 import { types } from "node:util";
@@ -37,7 +38,8 @@ const CALL_SPECIFIC_OPTIONS = Object.entries({
 
 /** The allowed field names for each type of argument. */
 const ALLOWED_FIELDS = {
-  // The options of all calls. `findMisplacedOption` checks them against the specific call.
+  // The names of the options that any call accepts. `findMisplacedOption` then checks whether an
+  // option applies to the call that received it.
   options: names("timeoutMs signal requestId atLeast maxAgeMs").concat(
     CALL_SPECIFIC_OPTIONS.map(({ name }) => name),
   ),
@@ -111,9 +113,9 @@ export function validated<T>(input: T, shape: keyof typeof ALLOWED_FIELDS, path 
   }
 
   const known = ALLOWED_FIELDS[shape];
-  // An ignored, misspelt criterion would make a revocation match too much, so unknown getters of
-  // criteria are reported, too. For other arguments, only own fields are reported, because they may
-  // be class instances with unrelated getters.
+  // Report unknown fields. For revocation criteria, include unknown getters, because ignoring a
+  // misspelt criterion would revoke too much. For other arguments, report only own fields, because
+  // the argument may be a class instance with unrelated getters.
   const violations = Object.keys(shape === "criteria" ? fieldsOf(input) : input)
     .filter((name) => !known.includes(name))
     .map((name) => ({
@@ -157,8 +159,8 @@ export function blankFields(
 }
 
 /**
- * Returns a violation for each empty criterion or root that is inherited or defined as a getter.
- * `blankFields` misses these fields, because it uses `Object.entries`.
+ * Returns a violation for each inherited field or getter of `input` that holds an empty revocation
+ * criterion or root. `blankFields` misses such fields, because it uses `Object.entries`.
  */
 export function blankInheritedFields(input: object): Violation[] {
   return [...ALLOWED_FIELDS.criteria, "familyId"]
@@ -240,7 +242,10 @@ function isValidDate(value: unknown): boolean {
   return types.isDate(value) && value.getTime() >= 0;
 }
 
-/** Returns whether a value is an ordinary object. Maps and arrays are excluded: their entries would be ignored. */
+/**
+ * Returns whether a value is an ordinary object. Maps and arrays don't count, because code that
+ * reads named fields would silently ignore their entries.
+ */
 function isPlain(value: unknown): value is object {
   return Object.prototype.toString.call(value) === "[object Object]";
 }

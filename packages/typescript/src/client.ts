@@ -29,8 +29,8 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Closes all connections; outstanding calls fail. Refreshes of a vault, a guard or `refreshOnce` are finished
-   * first, since their new tokens would be lost otherwise.
+   * Closes all connections, so that pending calls fail. First waits for any token refresh that a
+   * vault, a guard or `refreshOnce` has started, because the new tokens would otherwise be lost.
    */
   close(): void {
     void this[Symbol.asyncDispose]();

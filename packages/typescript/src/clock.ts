@@ -11,7 +11,10 @@
 
 import { performance } from "node:perf_hooks";
 
-/** If the wall clock gains this much on the monotonic clock between two readings, the machine was suspended. */
+/**
+ * If the wall clock advances this much more than the monotonic clock between two readings, the
+ * machine is assumed to have been suspended.
+ */
 const SUSPENDED_MIN_MS = 1_000;
 
 let suspendedMs = 0;
@@ -76,8 +79,9 @@ export async function within<T>(
 const TIMEOUT_TICKS = 10;
 
 /**
- * Calls `callback` after `ms`. A stall of the event loop counts as at most a tenth of the timeout, so that a
- * busy process can still finish a handshake. Returns a function that cancels the timer.
+ * Calls `callback` after `ms`. However long the event loop stalls, one stall uses up at most a
+ * tenth of `ms`, so that a busy process can still finish a handshake. Returns a function that
+ * cancels the timer.
  */
 export function setStallTolerantTimeout(
   ms: number,

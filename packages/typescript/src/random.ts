@@ -6,7 +6,9 @@
 import { randomFillSync } from "node:crypto";
 
 const POOL_BYTES = 8_192;
-/** Requests above this size bypass the pool. */
+/**
+ * Requests for more random bytes than this go directly to the system, instead of using the pool.
+ */
 const POOLED_REQUEST_BYTES_MAX = 64;
 
 const pool = Buffer.alloc(POOL_BYTES);

@@ -20,7 +20,7 @@ export type RevocationCause = keyof typeof Cause;
 export interface RevokedBy {
   /** The type of the revocation. */
   readonly cause: RevocationCause;
-  /** The position of the revocation, or 0 if a session or family expired. */
+  /** The revocation's log position, or 0 if the cause is the expiry of a session or family. */
   readonly position: bigint;
   /** The time of the revocation. */
   readonly at: Date;
@@ -30,7 +30,7 @@ export interface RevokedBy {
 
 /** A used token was presented again. */
 export interface Reuse {
-  /** Classifies the token by its age within the family. */
+  /** Classifies the reused token by how far it is behind the family's newest token. */
   readonly class: keyof typeof Class;
   /** The time since the token was spent, if still known. */
   readonly ageMs: number | undefined;
@@ -65,7 +65,10 @@ export type PlainCode =
 /** Why the cluster refused a request: a `code`, its details, and a human-readable `message`. */
 export type Refusal = { readonly message: string } & (
   | { readonly code: PlainCode }
-  /** `by` is missing with `SESSION_DEAD` if there is no such session. */
+  /**
+   * `by` describes the revocation or suspension. It is `undefined` if the code is `SESSION_DEAD`
+   * and the session doesn't exist.
+   */
   | {
       readonly code: "REVOKED" | "SUSPENDED" | "SESSION_DEAD";
       readonly by: RevokedBy | undefined;
@@ -210,7 +213,7 @@ function revokedBy({ cause, position, atUnixMs, reason }: Revoked): RevokedBy {
   };
 }
 
-/** The name of a cause. */
+/** Converts a protobuf revocation cause to its name. */
 export function causeOf(cause: Cause): RevocationCause {
   return (Cause[cause] as RevocationCause | undefined) ?? "UNRECOGNIZED";
 }

@@ -11,8 +11,8 @@ export interface ConnectOptions {
    */
   readonly endpoints: string | readonly string[];
   /**
-   * Encrypts all connections. `{}` trusts the system's authorities, and is the default if an endpoint begins with
-   * `https://`.
+   * TLS options for all connections. `{}` enables TLS with the system's CAs, and is the default if
+   * an endpoint begins with `https://`.
    */
   readonly tls?: TlsOptions | undefined;
   /** The API key, sent as `Authorization: Bearer`. Requires TLS, except for loopback addresses. */
@@ -36,10 +36,10 @@ export interface ConnectOptions {
    */
   readonly reach?: "members" | "configured" | undefined;
   /**
-   * Whether to send calls directly to the leader, where reads take two thirds of the time. By default, the client uses
-   * the leader if it is a configured endpoint with about the lowest latency, and the nearest endpoint otherwise.
-   * `true`: always use the leader, even if it is distant or not a configured endpoint. `false`: give the leader no
-   * preference.
+   * Whether to send calls directly to the leader, where a read takes two thirds as long as at a
+   * follower. By default, the client uses the leader if it is a configured endpoint with about the
+   * lowest latency, and the nearest endpoint otherwise. `true`: always use the leader, even if it
+   * is distant or not a configured endpoint. `false`: give the leader no preference.
    */
   readonly preferLeader?: boolean | undefined;
   /** Receives each warning as one line, for example at a failover. Default: `console.warn`. */

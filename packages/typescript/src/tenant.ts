@@ -42,13 +42,13 @@ export class Tenant {
   readonly families: Families;
   /** Single sign-on sessions. */
   readonly sessions: Sessions;
-  /** One-time and keyed records. */
+  /** Stores small values under keys, including single-use values such as authorization codes. */
   readonly records: Records;
   /** Revokes by criteria, suspends, and requires reauthentication. */
   readonly revocations: Revocations;
   /** Checks and revokes access tokens. */
   readonly access: AccessTokens;
-  /** Distributed locks and single flights. */
+  /** Distributed locks, and `singleFlight`, which runs work once for all concurrent callers. */
   readonly locks: Locks;
   readonly #scope: Scope;
   readonly #keeper: LeaseKeeper;
@@ -74,7 +74,7 @@ export class Tenant {
    * Returns this tenant in its strict form, which new programs should use. It throws a `JetonError` for:
    *
    * - the refusals `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`, which are not the user's fault;
-   * - a filter or root that is named, but `null` or `undefined`;
+   * - a filter or root that is explicitly set to `null` or `undefined`;
    * - a single flight whose secret has less than 16 bytes.
    */
   strict(): Tenant {

@@ -58,10 +58,13 @@ export function toUnsigned(number: number | undefined, field: string): bigint | 
   return BigInt(Math.ceil(number));
 }
 
-/** The maximum TTL of a single flight's result. */
+/** The longest time for which the cluster caches a result of `singleFlight`. */
 const RESULT_MS_MAX = 3_600_000;
 
-/** Validates a result TTL before any unrepeatable work starts. `null` selects the default. */
+/**
+ * Validates the time for which a shared result is cached. Call it before starting work that can't
+ * be repeated, such as a refresh. `null` is valid, and selects the default.
+ */
 export function checkResultMs(input: number | null | undefined, field: string): void {
   const ms = input ?? 0;
   if (!(Number.isFinite(ms) && ms >= 0 && ms <= RESULT_MS_MAX)) {

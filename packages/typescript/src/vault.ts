@@ -7,9 +7,9 @@
  * get ─▶ in memory? ─▶ in the record? ─▶ single flight: read the record again, refresh, put it ─▶ all
  * ```
  *
- * The record is durable and sealed: the cluster can't read it. It is put at the version that was read,
- * so a caller that was paused for too long overwrites nothing newer. Clients in other languages use the same
- * format: `conformance/vectors/vault.json`.
+ * The record is durable and sealed: the cluster can't read it. A write succeeds only if the record
+ * still has the version that the caller read, so a caller that was paused can't overwrite newer
+ * tokens. Clients in other languages use the same format: `conformance/vectors/vault.json`.
  */
 
 import { createHmac } from "node:crypto";
@@ -73,7 +73,10 @@ export class UnsavedTokens extends Hidden {
     this.#tokens = tokens;
   }
 
-  /** Returns the tokens. No other process has this refresh token, and its predecessor may be spent. */
+  /**
+   * Returns the unsaved tokens. Don't lose them: no other process has the new refresh token, and
+   * the stored refresh token may be spent.
+   */
   expose(): UpstreamTokens {
     return this.#tokens;
   }
@@ -120,8 +123,9 @@ export interface VaultOptions {
   /** How long callers get the error of a failed refresh before one of them tries again. Default 2 s. */
   readonly failureMs?: number | undefined;
   /**
-   * How long a refresh may take before it counts as failed, and another caller may try. It continues even if its
-   * callers give up, and a late response is stored, too. Default 60 s, at most 10 min.
+   * How long a refresh may take before it counts as failed, and another caller may try. The refresh
+   * continues even if its callers give up, and a late response is stored, too. Default 60 s, at
+   * most 10 min.
    */
   readonly refreshTimeoutMs?: number | undefined;
 }
@@ -141,8 +145,8 @@ export interface PutOptions extends CallOptions {
 /** The decrypted content of a vault record. */
 interface Entry extends UpstreamTokens {
   /**
-   * The fence of the lease under which the entry was written. A cached single-flight result is
-   * newer than the entry only if it has a greater fence.
+   * The fence of the lease under which the entry was written. Another caller's cached refresh
+   * result is newer than the entry only if the result has a greater fence.
    */
   readonly fence: bigint;
   /** The owners whose revocation ends the entry. */
@@ -186,8 +190,9 @@ interface ClientState {
 const CLIENT_STATES = new WeakMap<Caller, ClientState>();
 
 /**
- * The reserved name of the marker record that a vault writes for its secret. A vault that finds
- * only the markers of other secrets warns that its own secret may be wrong.
+ * The reserved entry name of a marker record, which shows that a vault secret is in use. Each vault
+ * writes a marker for its own secret. A vault that finds only the markers of other secrets warns
+ * that its own secret may be wrong.
  */
 const MARKER = "\0marker";
 const MARKER_INDEX_KEY = "jeton/vault/1/marker";
@@ -202,7 +207,10 @@ const SUSPENSION_CHECK_UPDATE = { version: 1n << 62n, lifetimeMs: 1 };
  * entry's access token then counts as expired, and needs another refresh.
  */
 const PLACEHOLDER_EXPIRY = new Date(1);
-/** Timeout for saving a new refresh token, including retries. It exceeds a failover. */
+/**
+ * Timeout for saving a new refresh token, including retries. It is long enough for the cluster to
+ * elect a new leader.
+ */
 const SAVE_TIMEOUT_MS = 60_000;
 /** The fraction of its timeout that `put` may spend waiting for a running refresh. */
 const LOCK_WAIT_FRACTION = 0.75;
@@ -314,8 +322,8 @@ export class Vault {
 
     try {
       for (;;) {
-        // The key includes the write count, so that this call never joins a read that began before
-        // a write.
+        // Concurrent calls with the same `key` share one read. Include the number of writes so far,
+        // so that this call never shares a read that began before the latest `put` or `delete`.
         const key = JSON.stringify([name, rejectedToken, this.#writeCount]);
         const { answer, first } = await this.#coalescer.request(key, until, signal, current);
         if (first || answer.roots === undefined) {
@@ -386,8 +394,8 @@ export class Vault {
 
   /**
    * Deletes the entry's record for each of the vault's secrets, and creates `record` in the same
-   * transaction. Overwriting the record instead would keep its old origin position, which decides
-   * whether a revocation applies.
+   * transaction. Overwriting the record instead would keep its old origin position, so earlier
+   * revocations could apply to the new entry.
    */
   async #replace(name: string, record?: NewRecord, options?: CallOptions): Promise<void> {
     try {
@@ -437,7 +445,10 @@ export class Vault {
     return entry;
   }
 
-  /** Runs or joins the single flight that refreshes `entry`, and returns the new entry. */
+  /**
+   * Refreshes `entry`, or waits for the caller in any process that is already refreshing it.
+   * Returns the new entry.
+   */
   async #refreshShared(
     name: string,
     entry: Entry | undefined,
@@ -477,7 +488,8 @@ export class Vault {
           try {
             const unsaved = this.#clientState.unsaved.get(this.#entryId(key));
             if (unsaved !== undefined) {
-              // The stored refresh token is spent, so save its successor first.
+              // An earlier refresh has spent the stored refresh token, but failed to save the new
+              // tokens. Save those tokens first.
               const saved = await this.#trackRefresh(key, this.#save(key, unsaved));
               if (this.#isUsable(saved, rejectedToken)) {
                 return textOf(saved);
@@ -515,11 +527,12 @@ export class Vault {
         throw new JetonError("REFRESH_FAILED", message, { retriable: true, cause });
       }
 
-      // Read the stored entry instead of returning the flight's result. Revocations apply only to
-      // the record, so the cached result may contain tokens that were revoked since.
+      // Read the stored entry instead of returning the result that `singleFlight` has cached.
+      // Revocations apply only to the entry's record, so the cached result may contain revoked
+      // tokens.
       const newest = (await this.#read(key, remaining())).entry;
-      // Accept the token that this flight produced, even if it expires within `marginMs`. Otherwise
-      // a short-lived token would be refreshed over and over.
+      // Accept the token that this refresh produced, even if it expires within `marginMs`.
+      // Otherwise a short-lived token would be refreshed over and over.
       if (
         newest !== undefined &&
         (newest.fence === fence || this.#isUsable(newest, rejectedToken))
@@ -532,9 +545,9 @@ export class Vault {
   }
 
   /**
-   * Moves an entry from an older secret to the first secret, and returns whether one existed. It takes the
-   * older secret's lock, too, because a process that still writes with that secret may be refreshing the
-   * entry.
+   * Re-encrypts an entry with the vault's first secret, and returns whether the entry existed under
+   * an older secret. Each secret has its own lock for the entry. This method also takes the older
+   * secret's lock, because a process that still uses that secret may be refreshing the entry.
    */
   async #migrateEntry(name: string, { fence }: Lease): Promise<boolean> {
     for (const older of this.#fallbackVaults) {
@@ -577,7 +590,8 @@ export class Vault {
     const stop = new AbortController();
     const response = (async () => await refresh(entry && toUpstreamTokens(entry), stop.signal))();
 
-    // Save even a late response, and even without the lease: no other process has this refresh token.
+    // Save the new tokens even if they arrive after the timeout, or after the lease was lost. No
+    // other process has the new refresh token.
     const stored = response.then(async (issued) => {
       const isNew = Boolean(issued.refreshToken);
       const refreshToken = isNew ? issued.refreshToken : entry?.refreshToken;
@@ -622,7 +636,8 @@ export class Vault {
       return unsaved.newEntry;
     }
 
-    // Another caller has replaced or deleted the entry, and that write wins.
+    // Another caller has replaced or deleted the entry during the refresh. Keep that caller's
+    // change, and discard the refreshed tokens.
     const { entry } = await this.#read(key);
     if (entry === undefined) {
       throw new JetonError("REFRESH_FAILED", "the entry was deleted during its refresh");
@@ -732,7 +747,10 @@ export class Vault {
     return isFresh && accessToken !== rejectedToken;
   }
 
-  /** Caches an entry. An entry with roots can be revoked, so it is never cached. */
+  /**
+   * Caches an entry, unless it has roots. Such an entry can be revoked, and the cache would miss
+   * the revocation.
+   */
   #cacheEntry(name: string, entry: Entry): void {
     this.#cache.delete(name);
     if (entry.roots !== undefined) {
@@ -788,7 +806,8 @@ function normalizeTokens(tokens: UpstreamTokens): UpstreamTokens {
   }
 
   const input = (tokens.expiresAt ?? NaN) as Date | number | string;
-  // Upstream servers count seconds since 1970, JavaScript milliseconds.
+  // Upstream servers give timestamps in Unix seconds, whereas JavaScript uses milliseconds.
+  // Distinguish the two by the number's size.
   const isSeconds = typeof input === "number" && input < SECONDS_MAX;
   const expiresAt = new Date(isSeconds ? input * 1_000 : input);
   return {
@@ -821,8 +840,8 @@ export function textOf({ accessToken, expiresAt, refreshToken, fence, rest }: En
 }
 
 /**
- * Describes an error for other callers by its name and its OAuth or Node.js code. The message could leak a
- * token.
+ * Describes an error for other callers by its name and its OAuth or Node.js code. The error's
+ * message is omitted, because it could contain a token.
  */
 function describeErrorType(error: unknown): string {
   if (!(error instanceof Error)) {

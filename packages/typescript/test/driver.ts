@@ -26,7 +26,10 @@ import {
   type VaultToken,
 } from "../src/index.js";
 
-/** A well-formed request of a story. Stories also send malformed requests. */
+/**
+ * A well-formed request from a conformance scenario (story). Scenarios also send malformed
+ * requests.
+ */
 interface StoryRequest extends Record<Text, string> {
   readonly id: number;
   readonly of: number;
@@ -67,7 +70,9 @@ const position = (value: unknown): unknown =>
 const date = (value: unknown): Date => new Date(number(value) as number);
 const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString();
 
-/** The fields whose names or types differ between the stories and the client. */
+/**
+ * The fields whose names or types differ between the conformance scenarios and this client's API.
+ */
 const FIELD_CONVERSIONS: Record<string, readonly [string, (value: unknown) => unknown]> = {
   family: ["familyId", (value) => value],
   position: ["position", position],

@@ -22,8 +22,8 @@ export type { Secrets } from "../storage/secrets.js";
 /** Options for {@link jetonSessions}. */
 export interface SessionsOptions extends SecretOptions {
   /**
-   * The adapter of the user database. A session that isn't in Jeton yet is read from this database, and
-   * migrates to Jeton when it is extended.
+   * The Auth.js adapter of the database that holds the users. A session that isn't in Jeton yet is
+   * read from this database, and moves to Jeton when Auth.js extends the session's expiry.
    */
   readonly users: Adapter;
   /**

@@ -20,8 +20,9 @@ export interface StorageOptions extends SecretOptions {
   /** The record kind that holds the data. Default `"better-auth"`. */
   readonly kind?: string | undefined;
   /**
-   * The storage to migrate from. A value that isn't in Jeton yet is read from this storage, and migrates when
-   * it is written. Its `set` method is only used for a logout of all sessions while the tenant is suspended.
+   * The storage to migrate from. A value that isn't in Jeton yet is read from this storage, and
+   * moves to Jeton when the value is next written. This storage's `set` method is called only when
+   * a user logs out of all sessions while the tenant is suspended.
    */
   readonly previous?: PreviousStorage | undefined;
 }

@@ -55,7 +55,8 @@ export function mergeSessionList(
     [...wanted].filter(([token, { expiresAt }]) => read.get(token)?.expiresAt !== expiresAt),
   );
 
-  // Keep the other stored sessions, unless this request has read and then removed them.
+  // Keep each stored session that this request has not changed. Drop a session only if it was in
+  // the list that this request read, and the request has removed it.
   const unchanged = [...entriesOf(stored).values()].filter(
     ({ token }) => !changed.has(token) && (wanted.has(token) || !read.has(token)),
   );

@@ -16,7 +16,10 @@ import { WRITE_CONFLICT_CODES, type StorageSecrets } from "../storage/secrets.js
 import type { Tenant } from "../tenant.js";
 import { trackListRead, isSessionList, mergeSessionList } from "./session-list.js";
 
-/** The lifetime of a tombstone, which exceeds the longest call timeout. */
+/**
+ * The lifetime of a tombstone: the empty value that replaces a deleted value. It is longer than the
+ * longest call timeout, so that the tombstone outlasts any write that is still in flight.
+ */
 const TOMBSTONE_LIFETIME_MS = 2 * TIMEOUT_MS_MAX;
 
 /** Increments that are sent as one write. */
@@ -26,7 +29,7 @@ interface Batch {
   before?: Promise<number>;
 }
 
-/** Matches a session token. `better-auth` prefixes all other keys. */
+/** Matches storage keys that are session tokens. All other keys of `better-auth` have a prefix. */
 const SESSION_TOKEN_PATTERN = /^[A-Za-z0-9]{32}$/u;
 /**
  * The prefix of the key in which `better-auth` stores the time of a user's logout of all sessions. It uses the time to
@@ -200,9 +203,10 @@ export class JetonStorage {
   }
 
   /**
-   * Stores the time at which a user logged out of all sessions. A suspended tenant refuses the write, but the logout
-   * must succeed, so the time then goes to the previous storage. That is enough, because only the previous storage can
-   * hold sessions that are missing from the user's session list.
+   * Stores the time at which a user logged out of all sessions. A suspended tenant refuses the
+   * write, but the logout must succeed, so the time then goes to the previous storage. That is
+   * enough: the time serves only to reject sessions that are missing from the user's session list,
+   * and only the previous storage can hold such sessions.
    */
   async #writeCutoff(key: string, value: string, ttl: number | undefined): Promise<void> {
     const previous: (PreviousStorage & Partial<Pick<JetonStorage, "set">>) | undefined =
@@ -214,7 +218,8 @@ export class JetonStorage {
       await previous.set(key, value, ttl);
     } else if (previous !== undefined) {
       // The previous storage has no `set` method, so the logout time can't be stored anywhere.
-      // Throw the refusal, because sessions that are missing from the user's list stay valid.
+      // Without that time, sessions that are missing from the user's session list stay valid. Throw
+      // the refusal, so that the logout fails visibly.
       accepted(response);
     }
   }
@@ -241,8 +246,8 @@ export class JetonStorage {
         }
       } catch (error) {
         // A suspended tenant refuses the write, but a logout must still succeed. If the write only
-        // removes sessions from the list, it can be dropped: better-auth ignores list entries whose
-        // sessions have ended.
+        // removes sessions from the list, the write can be skipped: better-auth ignores list
+        // entries whose sessions have ended.
         const onlyRemoves = mergeSessionList(key, value, undefined) === undefined;
         const isSuspended = error instanceof RefusedError && error.refusal.code === "SUSPENDED";
         if (isSuspended && onlyRemoves) {
@@ -253,7 +258,10 @@ export class JetonStorage {
     }
   }
 
-  /** Writes a value or a tombstone if the record is unchanged since the read. Returns whether it was written. */
+  /**
+   * Writes `text`, or an empty value that marks a deletion, provided that the record is still as it
+   * was in `found`. Returns whether the write happened.
+   */
   async #replace(
     key: string,
     text: string | undefined,

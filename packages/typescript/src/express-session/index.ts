@@ -5,8 +5,9 @@
  * app.use(session({ store: new JetonStore(client.tenant("default").strict(), { secret }), ... }));
  * ```
  *
- * A logout consumes the session's id, so a request that is still running can't write the session back.
- * A session that a suspension hides reads as empty. It keeps its id, so that a logout still ends it.
+ * A logout consumes the session's id, so a request that is still running can't write the session
+ * back. For a suspended session, the store returns an empty session with the same id, so that a
+ * logout still ends the stored session.
  */
 
 import { promisify } from "node:util";
@@ -27,7 +28,10 @@ export interface StoreOptions extends SecretOptions {
   readonly kind?: string | undefined;
   /** The idle timeout of a session whose cookie has no `maxAge`. Default 1 day. */
   readonly idleMs?: number | undefined;
-  /** The store to migrate from. A session that isn't in Jeton yet is read from this store, and then migrates. */
+  /**
+   * The store to migrate from. A session that isn't in Jeton yet is read from this store, and is
+   * then moved to Jeton.
+   */
   readonly previous?: Pick<Store, "get" | "destroy"> | undefined;
 }
 

@@ -42,8 +42,8 @@ export function refreshOnce<Request extends IncomingMessage & { body?: unknown }
 }
 
 /**
- * Patches `response.end`, so that the response completes only after `answered` has stored its body.
- * The body is stored even if the client has disconnected.
+ * Patches `response.end`, so that the response completes only after the callback `answered` has
+ * stored the response body. The body is stored even if the client has disconnected.
  */
 function deferResponse(response: ServerResponse, answered: ResponseHandler): void {
   const write = response.write.bind(response);

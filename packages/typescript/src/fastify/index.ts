@@ -53,8 +53,8 @@ export function guard(options: GuardOptions): GuardHook {
       if ("denied" in decision) {
         const { status, headers, body } = decision.denied;
         await reply.code(status).headers(headers).send(body);
-        // Hijack the reply so that the route never runs. Fastify before 5.12.9 would run it if the client disconnected
-        // during an `onSend` hook.
+        // Hijack the reply so that the route never runs. Fastify before 5.12.9 would otherwise run
+        // the route if the client disconnected during an `onSend` hook.
         void reply.hijack();
         return;
       }

@@ -32,9 +32,9 @@ export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
   const position = text("jpos", /^\d{1,19}$/u);
   const issuedMs = Number(claims["iat"] ?? 0) * 1_000;
 
-  // A token without a position is compared with revocations by its issue time. If that time were
-  // far in the future, the token would count as newer than every revocation, so only the default
-  // clock skew is tolerated.
+  // A token without a log position (`jpos`) is compared with revocations by its issue time. A token
+  // with an issue time in the future would look newer than a revocation that should apply to it.
+  // For such a token, tolerate only the default clock skew, and ignore `clockToleranceMs`.
   const aheadMs = position === undefined ? SKEW_MS : Math.max(SKEW_MS, clockToleranceMs ?? 0);
   if (issuedMs < 0 || issuedMs > Date.now() + aheadMs) {
     throw new Error("the claim iat is not a time in the past");
@@ -44,8 +44,8 @@ export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
     subject: text("sub"),
     client,
     device: text(deviceClaim),
-    // Token ids are revoked per client, and the cluster rejects a `jti` without a client, so omit the `jti` in that
-    // case.
+    // A `jti` is revoked together with a client id, and the cluster rejects a `jti` without one. So
+    // omit the `jti` if the token names no client.
     jti: client && text("jti"),
     session: text("sid"),
     familyId: text(familyClaim, /^[\da-f]{32}$/iu),

@@ -16,8 +16,8 @@ export interface CookieOptions {
   /** Whether browsers send the cookies over TLS only. Default: yes. */
   readonly secure?: boolean | undefined;
   /**
-   * The `Domain` attribute of the cookies. Use the same domain as your login does, or a logout won't clear the cookies
-   * that the guard has set.
+   * The `Domain` attribute of the cookies. Use the same domain as your login route uses for these
+   * cookies, or a logout won't clear the cookies that the guard has set.
    */
   readonly cookieDomain?: string | undefined;
   /** The `Max-Age` of the cookies. Default: until the browser is closed. */

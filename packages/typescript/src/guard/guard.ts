@@ -42,7 +42,10 @@ export interface GuardOptions extends CookieOptions {
   readonly issuer: string;
   /** The accepted audiences (`aud`): a token must have one of them. */
   readonly audience: string | readonly string[];
-  /** The maximum age of the revocation view. Beyond it, the guard queries the cluster. Default 3 s. */
+  /**
+   * If no node has confirmed the revocation view as up to date for this long, the guard checks
+   * tokens with the cluster instead. Default 3 s.
+   */
   readonly maxStalenessMs?: number | undefined;
   /**
    * The tolerated clock skew. Default 5 s. Even with a larger value, the guard rejects a token 5 s
@@ -98,9 +101,12 @@ export interface DenialResponse {
 
 /** Timeout for querying the cluster when the view can't decide. */
 const CLUSTER_CHECK_TIMEOUT_MS = 1_000;
-/** Timeout for waiting on another request's refresh. A request's own refresh has no timeout. */
+/**
+ * Timeout for waiting for a token refresh that another request has started. The request that runs
+ * the refresh waits without a timeout.
+ */
 const REFRESH_WAIT_TIMEOUT_MS = 15_000;
-/** The minimum length of a single flight's secret. */
+/** The minimum length of the secret with which `singleFlight` encrypts a shared result. */
 const SECRET_BYTES_MIN = 16;
 const LOG_INTERVAL_MS = 10_000;
 
@@ -118,13 +124,14 @@ export class Guard {
   constructor(options: GuardOptions) {
     const input = fieldsOf(validated(options, "guard"));
     const { tenant, keys, maxStalenessMs, cookie, refreshCookie, refresh } = input;
-    // JavaScript callers may omit required options. That would disable checks of the token, so reject it.
+    // JavaScript callers may omit required options. Reject such a configuration, because a missing
+    // option would disable a check of the token.
     const violations: Violation[] = (["tenant", "issuer", "audience"] as const)
       .filter((field) => !input[field])
       .map((field) => ({ field, problem: "is missing" }));
 
-    // Other options treat `null` as omitted. For these options, `null` would disable a check or delete a cookie, so
-    // reject it.
+    // Reject `null` for the four options below, because it would disable a check or delete a
+    // cookie. The guard's other options treat `null` as omitted.
     const { familyClaim, deviceClaim, secure, cookieMaxAgeMs } = input;
     const checks = { familyClaim, deviceClaim, secure, cookieMaxAgeMs };
     violations.push(...blankFields(checks, (value) => value === null || value === ""));
@@ -294,7 +301,8 @@ export class Guard {
       )
       .then(({ answer }) => answer);
 
-    // If the wait times out, the request that started the refresh keeps waiting for its result.
+    // If the shared call fails, for example with a timeout, but this request has started the
+    // refresh itself, keep waiting for the result of that refresh.
     const tokens = await shared
       .catch(() => ownRefresh ?? shared)
       .catch(this.#unavailable("the token can't be refreshed at the moment"));
@@ -318,8 +326,9 @@ export class Guard {
     refresh: NonNullable<GuardOptions["refresh"]>,
   ): Promise<TokenResponse | undefined> {
     const { locks } = this.#options.tenant;
-    // The issuer's token may be shorter than a single flight's secret must be. Padding it is safe, because an attacker
-    // who can guess the token can already use it.
+    // The old refresh token is the secret that encrypts the shared response, so pad it to the
+    // minimum length of a secret. Padding is safe, because an attacker who can guess the token can
+    // already use it.
     const secret = old.padEnd(SECRET_BYTES_MIN, "\0");
     const options = { secret, timeoutMs: REFRESH_WAIT_TIMEOUT_MS, [MUST_FINISH]: true };
     const refused = new Error("the issuer refused: the next caller asks it again");
@@ -332,7 +341,7 @@ export class Guard {
         }
         return JSON.stringify(tokens);
       });
-      // Clients in other languages may publish `null` for a refused refresh.
+      // Jeton's libraries for other languages may share `null` as the result of a refused refresh.
       const tokens = JSON.parse(Buffer.from(result).toString()) as TokenResponse | null;
       return tokens ?? undefined;
     } catch (error) {

@@ -34,7 +34,10 @@ export type KeySource = JwkSet | URL | (() => Promise<JwkSet>);
 export type VerificationResult =
   { readonly claims: Claims } | { readonly problem: string } | "ended";
 
-/** The minimum interval between fetches that unknown keys trigger. */
+/**
+ * The minimum interval between key set fetches that are caused by tokens with an unknown signing
+ * key.
+ */
 const KEY_FETCH_INTERVAL_MS = 10_000;
 const KEY_FETCH_TIMEOUT_MS = 5_000;
 /** How long keys are cached, and thus how long a withdrawn key is still accepted. */
@@ -96,7 +99,10 @@ export class Keys {
     return verified ?? { problem: "no key of the issuer has signed the token" };
   }
 
-  /** Refetches the keys when the cache has expired, or sooner if a token's key is unknown. */
+  /**
+   * Refetches the issuer's keys when the cache has expired, or sooner if a token is signed with an
+   * unknown key.
+   */
   async #renew(isKnown: boolean): Promise<void> {
     const due = isKnown ? this.#cachedUntil : this.#fetchedAt + KEY_FETCH_INTERVAL_MS;
     if (this.#fetch !== undefined && now() >= due) {
@@ -130,8 +136,8 @@ async function verifyWith(
       const check = key.crv === "Ed448" ? verifyEd448 : jwtVerify;
       return { claims: (await check(token, publicPartOf(key), options)).payload };
     } catch (error) {
-      // `jose` checks the claims after the signature, so a claim error means that this key matched. After any other
-      // error, try the next key.
+      // `jose` checks the claims only after the signature, so an error about a claim means that
+      // this key has verified the signature. After any other error, try the next key.
       if (error instanceof errors.JWTExpired) {
         return "ended";
       }
@@ -166,8 +172,8 @@ function verifyEd448(token: string, key: JWK, options: JWTVerifyOptions): { payl
 const publicParts = new WeakMap<Jwk, JWK>();
 
 /**
- * Returns a key without its private members. An issuer that guards its own API may pass its private keys, which `jose`
- * rejects.
+ * Returns a JWK without its private fields. An issuer that guards its own API may pass its private
+ * keys, but `jose` verifies only with public keys.
  */
 function publicPartOf(key: Jwk): JWK {
   const { kty, crv, x, y, n, e } = key;

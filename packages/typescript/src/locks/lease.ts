@@ -1,23 +1,28 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 /**
- * A held lock. It is renewed automatically, and its holder learns of a loss before another caller can get it.
+ * A held lock. It is renewed automatically, and its holder learns that the lease is lost before
+ * another caller can acquire the lock.
  *
  * ```text
  *  sent ─────────────── ttl × (1 − 2ε) ──────────▶ own deadline: `signal` is aborted
  *    └─▶ cluster: granted or renewed ─────────── ttl ──────────▶ the lock is free
  * ```
  *
- * The holder counts from the moment when it *sent* the granted request, by its own monotonic clock, and subtracts ε
- * = 2 % for its clock, and as much for the leader's. The cluster counts from a later moment, and not faster. After
- * a pause or suspension, a process finds that its deadline has passed: check {@link Lease.isHeld} just before each
- * critical step, and send the fence with it.
+ * The holder counts from the moment when it *sent* the granted request, by its own monotonic clock,
+ * and subtracts ε = 2 % for its clock, and as much for the leader's. The cluster starts counting
+ * later, so the lease expires for the holder first. After a pause or suspension, a process finds
+ * that its deadline has passed: check {@link Lease.isHeld} just before each critical step, and send
+ * the fence with each request to the protected resource.
  */
 
 import { now, sleep, within } from "../clock.js";
 import { JetonError } from "../error.js";
 import type { LeaseName } from "../generated/jeton/v1/lock.js";
 
-/** The safety margin for clock drift: 2 % each for the holder and the leader. */
+/**
+ * The fraction of the TTL by which the holder shortens its lease, to allow for clock drift: 2 % for
+ * the holder's clock, and 2 % for the leader's.
+ */
 const CLOCK_DRIFT_MARGIN = 0.04;
 
 /**

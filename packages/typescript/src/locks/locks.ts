@@ -1,4 +1,7 @@
-/** Distributed locks with leases, fencing tokens and queues, and single flights built on them. */
+/**
+ * Distributed locks with leases, fencing tokens and queues. `singleFlight` uses a lock to run work
+ * once for all concurrent callers.
+ */
 
 import { now, sleep, within } from "../clock.js";
 import { invalid, JetonError, malformed } from "../error.js";
@@ -15,7 +18,10 @@ import { Lease } from "./lease.js";
 
 const DEFAULT_LEASE_TTL_MS = 15_000;
 const RESULT_TTL_MS = 30_000;
-/** The minimum secret length. The cluster could guess a shorter secret, and decrypt the result. */
+/**
+ * The minimum length of the secret for `singleFlight`. The cluster could guess a shorter secret,
+ * and decrypt the shared result.
+ */
 const SECRET_BYTES_MIN = 16;
 /** If acquiring took longer than this fraction of the TTL, the lease is renewed before use. */
 const SLOW_ACQUIRE_TTL_FRACTION = 0.1;
@@ -25,13 +31,13 @@ const SLOW_ACQUIRE_TTL_FRACTION = 0.1;
  */
 const WITHDRAW_TIMEOUT_MS = 5_000;
 /**
- * The minimum timeout for which the caller that ran a single flight waits for the cluster to store
- * the result, even if the call's deadline is earlier.
+ * After `singleFlight` has run the work, it allows at least this long for storing the result in the
+ * cluster, even if the call's deadline is earlier.
  */
 const PUBLISH_WAIT_MS = 5_000;
 /**
- * Total timeout for publishing a single flight's result, including retries in the background. Each
- * retry may take half of `PUBLISH_RETRY_INTERVAL_MS`.
+ * Total timeout for storing a result of `singleFlight` in the cluster, including retries in the
+ * background. Each retry times out after half of `PUBLISH_RETRY_INTERVAL_MS`.
  */
 const PUBLISH_TIMEOUT_MS = 600_000;
 const PUBLISH_RETRY_INTERVAL_MS = 3_000;
@@ -74,7 +80,10 @@ export interface FlightOptions extends CallOptions {
    * result.
    */
   readonly secret: string | Uint8Array;
-  /** How long other callers wait if the process that does the work ends. Default 15 s. */
+  /**
+   * The lock's TTL: how long other callers wait if the process that runs the work crashes. Default
+   * 15 s.
+   */
   readonly ttlMs?: number | undefined;
   /** How long the result is cached for later callers: at most 1 h. Default 30 s. */
   readonly resultTtlMs?: number | undefined;
@@ -90,17 +99,21 @@ export interface FlightOptions extends CallOptions {
   readonly [MUST_FINISH]?: boolean;
 }
 
-/** The result of a single flight. */
+/**
+ * The result of {@link Locks.singleFlight}, which one caller computed for all concurrent callers.
+ */
 export interface Landed {
   /** The bytes that the work returned. */
   readonly result: Uint8Array;
-  /** The fence of the flight that produced the result: see {@link FlightOptions.after}. */
+  /**
+   * The fence of the lease under which the result was computed: see {@link FlightOptions.after}.
+   */
   readonly fence: bigint;
   /** Whether another caller did the work. */
   readonly shared: boolean;
 }
 
-/** A sealed result, as the cluster stores it. */
+/** An encrypted result of `singleFlight`, as the cluster stores it. */
 type SealedResult = Extract<AwaitResponse["outcome"], { $case: "landed" }>["value"];
 
 /** Acquires locks, and lets one caller do work whose result all callers get. */
@@ -236,7 +249,8 @@ export class Locks {
         };
 
         try {
-          // Another flight may have published its result before the lock was granted.
+          // The previous lock holder may have published a result just before this caller got the
+          // lock. Use that result instead of repeating the work.
           const flight = await this.#awaitResult(lock, after, 0, { timeoutMs, signal });
           if (flight.$case === "landed") {
             void lease.release().catch(() => false);
@@ -255,8 +269,9 @@ export class Locks {
               await working;
             }
 
-            // Wrap the promise, so that it is awaited outside `whileHeld`. Publishing releases the
-            // lease, which `whileHeld` would report as a loss.
+            // Return the promise inside an object, so that `whileHeld` doesn't await it. Publishing
+            // the result releases the lease, and `whileHeld` would report that release as a lost
+            // lease.
             return { landing: publishedResult };
           });
 
@@ -269,7 +284,8 @@ export class Locks {
       }
 
       const leftMs = deadline - now();
-      // Reserve a tenth of the time for the round trip.
+      // Wait for only 90 % of the remaining time, so that the response can arrive before the
+      // deadline.
       const waitMs = Math.max(0, leftMs * 0.9);
       const flight = await this.#awaitResult(lock, after, waitMs, {
         timeoutMs: Math.max(1, leftMs - waitMs),
@@ -286,8 +302,8 @@ export class Locks {
   }
 
   /**
-   * Makes `close` wait for the work. Termination signals are not delayed: a busy token endpoint always has work in
-   * flight, so its process would never exit.
+   * Makes `Client.close` wait for `work`. Signals such as SIGTERM still end the process at once. If
+   * they waited too, a busy token endpoint, which always has work in flight, would never exit.
    */
   #delayClose(work: Promise<unknown>): void {
     const { unfinished } = this.#scope.caller;
@@ -310,7 +326,8 @@ export class Locks {
     };
 
     try {
-      // One attempt covers the whole wait, because a retry would only rejoin the queue at the same position.
+      // Add `waitMs` to the attempt's timeout. A retry during the wait would gain nothing, because
+      // it would get the same place in the lock's queue.
       const firstAttemptTimeoutMs = waitMs + this.#scope.caller.router.settings.attemptTimeoutMs;
       const attemptOptions = { deadline: () => deadline, firstAttemptTimeoutMs };
       return await this.#scope.send("acquire", request, { requestId, signal }, attemptOptions);
@@ -341,7 +358,8 @@ export class Locks {
       const lost = await this.#renew([{ name }], { timeoutMs, signal });
       return lost.length > 0 ? undefined : sentAt;
     } catch (error) {
-      // The caller never receives this lease, so release the lock for the next waiter.
+      // `acquire` is about to throw, so its caller can't release this lease. Release the lock here,
+      // for the next waiter.
       void this.#release(name, { timeoutMs: WITHDRAW_TIMEOUT_MS }).catch(() => false);
       throw error;
     }
@@ -390,9 +408,9 @@ export class Locks {
         }
       }
 
-      // A pending call prevents the process from exiting. All flights therefore retry at the same
-      // multiples of the interval, which leaves gaps without pending calls in which the process can
-      // exit.
+      // Sleep until the next multiple of the retry interval, so that all background retries run at
+      // the same moment. A pending call prevents the process from exiting, and aligned retries
+      // leave gaps in which no call is pending.
       await sleep(PUBLISH_RETRY_INTERVAL_MS - (now() % PUBLISH_RETRY_INTERVAL_MS), {
         background: true,
       });

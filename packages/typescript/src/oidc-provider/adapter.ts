@@ -1,5 +1,5 @@
 /**
- * Stores one model of the provider.
+ * Stores the objects of one `oidc-provider` model, such as `AccessToken` or `Session`.
  *
  * An id is the token or code that the client holds. The cluster receives only its digest, and a payload that
  * is sealed with the id. The provider checks and consumes a code in two steps. Only one concurrent request
@@ -55,7 +55,7 @@ export interface AdapterConfig extends AdapterOptions {
   readonly grants: Grants;
 }
 
-/** Models that can be exchanged for tokens. */
+/** The provider's object types (models) that a client can exchange for tokens, such as codes. */
 const SOURCE_MODELS = new Set([
   "AuthorizationCode",
   "RefreshToken",
@@ -63,13 +63,13 @@ const SOURCE_MODELS = new Set([
   "BackchannelAuthenticationRequest",
   "PreAuthorizedCode",
 ]);
-/** Models that the revocation endpoint ends. */
+/** The provider's token types (models) that a client can revoke at the revocation endpoint. */
 const REVOCABLE_MODELS = new Set(["AccessToken", "ClientCredentials", "RefreshToken"]);
 /** The routes of a user's logout. */
 const LOGOUT_ROUTES = new Set<unknown>(["end_session", "end_session_confirm"]);
 /**
- * How long a new refresh token that no response has delivered yet stays available to a client that
- * retries with the old token.
+ * How long a client can retry with a spent refresh token and still get its successor, as long as no
+ * response has delivered that successor.
  */
 const UNDELIVERED_SUCCESSOR_TTL_MS = 86_400_000;
 /**
@@ -82,7 +82,10 @@ const MODELS_OUTLIVING_GRANT = new Set(["Grant", "Interaction", "Session"]);
 /** Refusals that mean that a record doesn't exist, or has ended. */
 const GONE_CODES: readonly Refusal["code"][] = ["NOT_FOUND", "REVOKED", "SUSPENDED", "EXPIRED"];
 
-/** Refusals of a migration which mean that Jeton already has the payload, or has ended it. */
+/**
+ * The refusal codes which mean that a payload needs no migration, because it is already stored in
+ * Jeton, or was consumed or revoked there.
+ */
 const ALREADY_MIGRATED_CODES: readonly Refusal["code"][] = ["ALREADY_EXISTS", "ALREADY", "REVOKED"];
 
 /** The adapter that the provider calls to store, find, consume and revoke the objects of one model. */
@@ -134,9 +137,9 @@ export class JetonAdapter {
         ? await this.#records.put(id, text, writeOptions)
         : await this.#exchange(request, id, this.#records.record(id, text, writeOptions));
 
-    // The grant may be revoked after its code was consumed, for example because the code was
-    // reused. The refused write is not an error then: the client gets an invalid token, just as if
-    // the revocation had come a moment later.
+    // The cluster refuses to store a token if its grant was revoked after this request consumed the
+    // code, for example because the code was reused. Don't report that refusal as an error: the
+    // client gets an invalid token, just as if the revocation had come a moment later.
     const code = response?.outcome === "refused" ? response.refusal.code : undefined;
     const isRevoked = code === "REVOKED";
     // The session was revoked after this request read it. Drop the write without an error, so that
@@ -198,8 +201,8 @@ export class JetonAdapter {
     const { accountId, loginTs } = payload;
     Object.assign(session, { origin: found.record.originPosition, accountId, loginTs });
     if (model === "Client" || found.record.expiresAt === undefined) {
-      // Registered clients may never expire, so re-encrypt the record with the current secret before the old secret is
-      // retired.
+      // This record may never expire, as with a registered OAuth client. Re-encrypt it with the
+      // current storage secret, so that it stays readable after the old secret is retired.
       await this.#records.renew(id, found, this.#writeOptions(payload, undefined));
     }
 
@@ -265,7 +268,8 @@ export class JetonAdapter {
   }
 
   /**
-   * Deletes a payload. A consumed id stays consumed, and a slow request can't write a session back.
+   * Deletes a payload. A code or token that was consumed can't be stored again. A request that is
+   * still running can't write a deleted session back.
    *
    * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
    * `DEADLINE_EXCEEDED` if the call fails.
@@ -284,8 +288,8 @@ export class JetonAdapter {
    */
   async revokeByGrantId(grantId: string): Promise<undefined> {
     if (sourceOf(grantId) !== undefined) {
-      // Forget the record that this request has consumed. Otherwise the revocation would also apply
-      // to tokens that the request issues for this grant afterwards.
+      // Forget the code or token that this request has consumed. Tokens that the request issues
+      // later would otherwise count as derived from it, and this revocation would end them, too.
       sources.enterWith({});
     }
     await this.#previous?.revokeByGrantId(grantId);
@@ -316,7 +320,10 @@ export class JetonAdapter {
     return (await this.#findOrMigrate(await read(), read, lookup)).payload;
   }
 
-  /** Atomically consumes a refresh token and stores its successor, unless another request was first. */
+  /**
+   * Atomically consumes a refresh token and stores its successor, unless another request has
+   * already exchanged the token.
+   */
   async #exchange(
     exchange: ProviderRequest,
     id: string,
@@ -332,8 +339,8 @@ export class JetonAdapter {
     const { kind, key, version } = presented.record;
     const { roots = {}, madeFrom } = successor;
 
-    // `refreshGrace` rounds a grace period of 0 up to 1 ms. Retries are not allowed in that case,
-    // so the link to the successor expires at once.
+    // A `graceMs` of 1 stands for no grace period, because `refreshGrace` rounds 0 up to 1 ms. In
+    // that case, the record that links the spent token to its successor expires at once.
     const lifetimeMs = graceMs > 1 ? UNDELIVERED_SUCCESSOR_TTL_MS : graceMs;
     const successorLink = this.#successors.record(old, id, { lifetimeMs, roots, madeFrom });
     const done = await this.#tenant.transact({
@@ -369,9 +376,9 @@ export class JetonAdapter {
       return successorLink?.text;
     }
 
-    // According to the link's version, the client has not received the successor yet. But the write
-    // that records the delivery may have failed. If the successor was already used, the client did
-    // receive it, so count the grace period from the token exchange.
+    // The version of `successorLink` indicates that the client has not received the successor yet,
+    // but the write that records the delivery may have failed. If the successor was already used,
+    // the client did receive it. In that case, count the grace period from the rotation.
     const isLate = Date.now() > successorLink.record.createdAt.getTime() + exchange.graceMs;
     if (
       isLate &&
@@ -385,8 +392,9 @@ export class JetonAdapter {
   }
 
   /**
-   * Starts the grace period when the first response delivers the successor. A background write then shortens the
-   * lifetime of the successor's record to the grace period.
+   * Arranges for the spent token's grace period to start when a response first delivers the
+   * successor. At that moment, a background write makes the record that links the two tokens expire
+   * after the grace period.
    */
   #startGraceWithResponse(
     exchange: ProviderRequest,
@@ -394,7 +402,8 @@ export class JetonAdapter {
   ): void {
     const change = { version: UNDELIVERED_VERSION, lifetimeMs: exchange.graceMs };
     exchange.startGrace = () => {
-      // If this fails, the next response with this successor starts the grace.
+      // Ignore a failure of this write. The next response that delivers the same successor then
+      // starts the grace period.
       this.#tenant.records
         .update(kind, key, change, { timeoutMs: TIMEOUT_MS_MAX })
         .catch(() => undefined);
@@ -417,8 +426,8 @@ export class JetonAdapter {
       if (payload) {
         await this.#migrate(id ?? String(payload["jti"]), payload, (stored as Refused).position);
       }
-      // Read again even after a miss in the previous storage: another request may have just migrated the
-      // payload.
+      // Read from Jeton again, even if the previous storage didn't have the payload. Another
+      // request may have moved the payload to Jeton between the two reads.
       found = acceptedOr(await read(), ...GONE_CODES);
     }
 
@@ -465,7 +474,8 @@ export class JetonAdapter {
     return {
       others: [model === "Session" ? uid : undefined, userCode].filter(isText),
       ...(isRooted && { roots }),
-      // Only one of the concurrent callers that present a proof may succeed.
+      // A `ReplayDetection` record marks a client assertion or DPoP proof as used. Create it only
+      // if it is absent, so that only one of several concurrent requests succeeds.
       when: model === "ReplayDetection" ? "absent" : undefined,
       madeFrom: belongsToGrant ? sourceOf(grantId) : undefined,
       authenticatedAt: storesSubject && model === "Session" ? originOf(payload) : undefined,
@@ -489,7 +499,10 @@ export class JetonAdapter {
     return Number.isFinite(ms) ? { idleMs: LIFETIME_MAX_MS } : {};
   }
 
-  /** Returns the error that the client gets for a refusal, or an error about the configuration. */
+  /**
+   * Converts the cluster's refusal to an OAuth error for the client, or to an error that reports
+   * the server's misconfiguration.
+   */
   #refusal({ refusal }: Refused): Error {
     const { model } = this.#config;
     const cause = new RefusedError(refusal);

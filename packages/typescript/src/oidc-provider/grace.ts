@@ -12,8 +12,9 @@
  * the response   contains the successor, and the first such response starts the grace
  * ```
  *
- * If the process ends before that step, nothing has changed; if it ends later, a retry gets the successor. So the
- * grace doesn't run during an outage or a suspension that keeps the successor from its client.
+ * If the process exits before `upsert`, nothing has changed. If it exits later, the client's retry
+ * gets the successor. The grace period starts only when a response delivers the successor, so it
+ * can't expire during an outage or a suspension that prevents the delivery.
  */
 
 import { checkResultMs } from "../values.js";
@@ -21,9 +22,10 @@ import { ProtocolError } from "./protocol-error.js";
 import { requests, type ProviderContext, type ProviderRequest } from "./request.js";
 
 /**
- * Middleware of the provider. A client that presents a refresh token again within its grace gets the same new one,
- * if the provider accepts the client and its key. Later the provider treats the token as stolen.
- * The middleware also lets the adapter send independent calls of a request together.
+ * Creates middleware for `oidc-provider`. A client that presents a refresh token again within its
+ * grace gets the same successor, if the provider accepts the client's credentials and
+ * proof-of-possession key. After the grace period, the provider treats the token as stolen. The
+ * middleware also lets the adapter send independent calls of a request together.
  *
  * ```ts
  * provider.use(refreshGrace());
@@ -42,7 +44,8 @@ export function refreshGrace({ graceMs: input }: { readonly graceMs?: number | u
     await requests.run(request, next);
     await Promise.all(request.earlyWrites.values()).catch((cause: unknown) => {
       if ((context.status ?? 200) < 400) {
-        // The provider didn't wait for its last write and hasn't seen the failure, so build the error response here.
+        // A write has failed that the provider didn't wait for, so the provider has built a
+        // successful response. Replace that response with an error.
         const refusal = cause instanceof ProtocolError ? cause : undefined;
         const { status = 500, error = "server_error", error_description } = refusal ?? {};
         Object.assign(context, { status, body: { error, error_description } });

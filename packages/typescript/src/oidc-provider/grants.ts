@@ -1,9 +1,10 @@
 /**
- * Revokes everything that belongs to a grant, and prefetches a grant while its code or refresh token is being read.
+ * Revokes everything that belongs to a grant, and prefetches grants.
  *
- * The grant's id is known only once the token has been read. To allow both reads at once, the grant's record has its
- * latest token as an index key. If that key is missing, as after a write by release 0.2.0, the grant is read after the
- * token.
+ * The provider reads a code or refresh token first, and then the grant whose id the token contains.
+ * To save a round trip, the grant's record has its latest token as an index key, so that both reads
+ * can run at once. If that index key is missing, as after a write by release 0.2.0, the grant is
+ * read after the token.
  */
 
 import { accepted } from "../refusal.js";
@@ -71,8 +72,8 @@ export class Grants {
   }
 
   /**
-   * Ends tokens and codes of all models. The provider calls this once for each model, all at the same time: these
-   * calls share one revocation.
+   * Revokes all tokens and codes of a grant. The provider requests this concurrently for each of
+   * its token types (models), so concurrent calls share one revocation.
    */
   async end(grantId: string): Promise<void> {
     const ending = this.#queuedRevocations.get(grantId) ?? this.#revoke(grantId);
@@ -81,9 +82,11 @@ export class Grants {
   }
 
   async #revoke(grantId: string): Promise<void> {
-    // Yield once, so that the calls for the other models can join this revocation.
+    // Wait for one microtask, so that the provider's concurrent calls for its other token types can
+    // share this revocation.
     await Promise.resolve();
-    // A later call needs a new revocation, which also covers tokens created in the meantime.
+    // From here on, a call for this grant must send a new revocation, because it must also revoke
+    // the tokens that are created after this revocation.
     this.#queuedRevocations.delete(grantId);
     for (const pepper of this.#peppers) {
       const grant = this.nameOf(grantId, pepper);

@@ -30,8 +30,8 @@ export interface AdapterOptions extends SecretOptions {
   /** The idle timeout of dynamically registered clients. Default: none. */
   readonly unusedClientsEndAfterMs?: number | undefined;
   /**
-   * The adapter to migrate from. A payload that isn't in Jeton yet is read from this adapter, and then
-   * migrates.
+   * The adapter to migrate from. A payload that isn't in Jeton yet is read from this adapter, and
+   * is then moved to Jeton.
    */
   readonly previous?: ((model: string) => PreviousAdapter) | undefined;
 }

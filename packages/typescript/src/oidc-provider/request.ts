@@ -3,8 +3,8 @@
  *
  * The provider awaits each storage call before it makes the next. To save round trips, some writes
  * return *early*, before the cluster has acknowledged them. The acknowledgement is awaited later:
- * by the next call for the same model, by the next ordinary write, or before the HTTP response is
- * sent.
+ * by the next call for the same model, by the next write that doesn't return early, or before the
+ * HTTP response is sent.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -38,9 +38,15 @@ export interface ProviderRequest {
   presented?: StoredValue;
   /** The successor to return, if another request exchanged the token first. */
   successor?: string | undefined;
-  /** Starts the grace of the presented token. Set while no response has carried its successor. */
+  /**
+   * Starts the grace period of the presented refresh token. The field is set only if no response
+   * has delivered the token's successor yet.
+   */
   startGrace?: () => void;
-  /** Consumes the presented token. Cleared when the successor is stored, because that also consumes the token. */
+  /**
+   * Consumes the presented refresh token. The field is cleared when the successor is stored,
+   * because the same transaction consumes the presented token.
+   */
   consume?: (() => Promise<void>) | undefined;
 }
 
@@ -78,8 +84,9 @@ export async function write(model: string, send: () => Promise<unknown>): Promis
   }
 
   await Promise.all([sent, ...early.values()]).finally(() => {
-    // The session is the provider's last write, and the provider reports its failure to the
-    // browser. Forget the early writes, so that the middleware doesn't report the failure again.
+    // Saving the session is the provider's last write. If it or an earlier pending write fails, the
+    // provider reports the error to the browser. Forget the pending writes, so that the middleware
+    // doesn't report the same error again.
     if (model === "Session") {
       early.clear();
     }

@@ -25,16 +25,21 @@ interface SeenSession {
   loginTs?: unknown;
 }
 
-// Holds the record that the current request has consumed. Call `enterWith` on this module's stores before the first
-// `await`, or the value won't last for the rest of the request.
+// Holds the record that the current request has consumed. Call `enterWith` on `sources` or
+// `sessions` before the first `await`. A value that is set later doesn't last for the rest of the
+// request.
 export const sources = new AsyncLocalStorage<Source>();
 export const sessions = new AsyncLocalStorage<SeenSession>();
 
-/** Returns the origin position of the session that this request read, if `session` is still the same login. */
+/**
+ * Returns the origin position of the session that this request has read. Returns `undefined` if
+ * `session` has no user, or has a different user or login time than at that read.
+ */
 export function originOf(session: Record<string, unknown>): bigint | undefined {
   const read = sessions.getStore();
   const isSame = read?.accountId === session["accountId"] && read?.loginTs === session["loginTs"];
-  // Requests on one connection may share this context, so anonymous sessions never count as the same login.
+  // Requests on one connection may share the async context, so `read` may come from another
+  // request. Sessions without a user would all look the same, so never match those.
   return isSame && session["accountId"] !== undefined ? read?.origin : undefined;
 }
 

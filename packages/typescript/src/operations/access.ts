@@ -23,8 +23,12 @@ import {
 } from "./step.js";
 
 /**
- * The claims of an access token. Pass all claims that the token has: an omitted claim matches no revocation.
- * A view's result is exact only with `position`.
+ * The claims of an access token. Pass all claims that the token has: an omitted claim matches no
+ * revocation.
+ *
+ * With `position`, a view knows exactly whether the token was issued before a revocation. Without
+ * `position`, it compares `issuedAt` with the revocation's time, and may also deny a token that was
+ * issued shortly afterwards.
  */
 export interface AccessClaims {
   /** The token's id (`jti`). Requires `client`, because ids are compared per client. */
@@ -131,7 +135,10 @@ export class AccessTokens extends Operations {
     token: {
       readonly jti: string;
       readonly client: string;
-      /** The token's expiry (`exp`). If omitted or before 2001: the latest that the tenant allows. */
+      /**
+       * The token's expiry (`exp`). If it is omitted, or is before 2001 and so probably in the
+       * wrong unit, the latest expiry that the tenant allows is used.
+       */
       readonly expiresAt?: Date | undefined;
     },
     options?: ChangeOptions,

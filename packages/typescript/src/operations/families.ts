@@ -25,7 +25,10 @@ import {
 export interface WhichFamilies extends Omit<Roots, "familyId"> {
   /** Attributes with exactly these values. */
   readonly attributes?: Attributes | undefined;
-  /** Also includes revoked, expired and suspended families. Ended families are retained for 24 hours. */
+  /**
+   * Also includes revoked, expired and suspended families. Revoked and expired families are
+   * retained for 24 hours.
+   */
   readonly includeDead?: boolean | undefined;
 }
 
@@ -37,15 +40,24 @@ export interface FamilyChange {
   readonly attributes?: Attributes | undefined;
   /** New application data: at most 64 KiB. */
   readonly payload?: Uint8Array | undefined;
-  /** The new grace period: at most 1 h. Turns `graceUntilUsed` off, unless that is set, too. */
+  /**
+   * The new grace period: at most 1 h. Setting it turns `graceUntilUsed` off, unless the same
+   * update sets `graceUntilUsed` to `true`.
+   */
   readonly graceMs?: number | undefined;
-  /** If `true`, grace lasts until the successor is used. `false` counts as omitted: to turn it off, set `graceMs`. */
+  /**
+   * If `true`, a spent token's grace period lasts until its successor is used. Passing `false`
+   * changes nothing. To turn this option off, set `graceMs`.
+   */
   readonly graceUntilUsed?: boolean | undefined;
 }
 
 /** The result of a revocation. Every outcome counts as success (RFC 7009 §2.2). */
 export interface Revoked {
-  /** `revoked`: effective from `position`. `already`: previously revoked or expired. `unknown`: not found. */
+  /**
+   * `revoked` means that this call revoked the target, at `position`. `already` means that the
+   * target was revoked or had expired before. `unknown` means that it was not found.
+   */
   readonly outcome: "revoked" | "already" | "unknown";
   /** The log position at which the operation took effect. */
   readonly position: bigint;

@@ -28,7 +28,7 @@ export interface Binding {
   readonly x5tS256?: string | undefined;
 }
 
-/** The maximum number of active families, enforced by the creating command. */
+/** A limit on a subject's active families, which the cluster enforces when it creates a family. */
 export interface FamilyCap {
   /** The limit, including the new family: 1 to 256. */
   readonly max: number;
@@ -82,8 +82,8 @@ export interface NewFamily {
   /** An authorization code to consume atomically. If the code can't be consumed, no family is created. */
   readonly code?: Consumption | undefined;
   /**
-   * The family's grant, which `revocations.revoke({ where: { grant } })` revokes. A grant has at most 1,000
-   * families. Default: the code's grant.
+   * The name of the family's grant. `revocations.revoke({ where: { grant } })` revokes all families
+   * of a grant. A grant has at most 1,000 families. Default: the grant of the record in `code`.
    */
   readonly grant?: string | undefined;
   /** The parent family in a token exchange (RFC 8693). The new family can't outlive its parent. */
@@ -116,7 +116,7 @@ export interface Family {
   readonly version: bigint;
   /** The generation of the newest token. */
   readonly generation: bigint;
-  /** The log position of the creation. */
+  /** The log position at which the family was created. */
   readonly createdPosition: bigint;
   /** The creation time. */
   readonly createdAt: Date;

@@ -84,8 +84,9 @@ export function issueOpaque(
 }
 
 /**
- * Returns `{ session: undefined }` if the caller passed an empty `session`, so that validation reports it. Such a
- * family would survive the session's logout.
+ * Returns `{ session: undefined }` if the caller passed an empty `session`, so that validation
+ * reports it. The family would otherwise be bound to no session, and would survive the session's
+ * logout.
  */
 function emptySessionField(family: NewFamily): object {
   return "session" in family && !family.session ? { session: undefined } : {};

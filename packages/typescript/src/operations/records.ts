@@ -1,6 +1,7 @@
 /**
- * One-time and keyed records: codes, pushed requests, device codes, proofs that are seen once, clients,
- * consents. Keys reach the cluster as digests only: see {@link Key}.
+ * Records: small values under keys, such as authorization codes, pushed authorization requests,
+ * device codes, single-use proofs, OAuth clients and consents. The cluster receives only the
+ * digests of the keys: see {@link Key}.
  */
 
 import { fieldsOf, isMissing, validated } from "../arguments.js";
@@ -56,7 +57,10 @@ export interface NewRecord {
   readonly key: Key;
   /** The value: at most 256 KiB. A string is encoded as UTF-8. To encrypt it, see {@link Records.seal}. */
   readonly value?: string | Uint8Array | undefined;
-  /** The expected state: `"absent"`, or a version. Default: any record is replaced, except consumed ones. */
+  /**
+   * A condition for the write: `"absent"` if the record must not exist, or the version that it must
+   * have. By default, the write replaces any record that has not been consumed.
+   */
   readonly when?: "absent" | bigint | undefined;
   /** The expected `createdPosition`. Prevents overwriting a record that was recreated under the same key. */
   readonly created?: bigint | undefined;
@@ -64,7 +68,10 @@ export interface NewRecord {
   readonly lifetimeMs?: number | undefined;
   /** The expiry time, as an alternative to `lifetimeMs`. */
   readonly expiresAt?: Date | undefined;
-  /** The idle timeout, which updates and reads by key reset. The record may expire up to 25 % later. */
+  /**
+   * The idle timeout. Each update, and each read by key, restarts it. An idle record may outlive
+   * this timeout by up to 25 %.
+   */
   readonly idleMs?: number | undefined;
   /** Up to 8 secondary keys for finding the record. */
   readonly indexKeys?: readonly Key[] | undefined;
@@ -91,7 +98,7 @@ export interface NewRecord {
 export interface RecordChange extends Pick<NewRecord, "created" | "value" | "expiresAt"> {
   /** The expected version. If the record has another version, the update is refused. */
   readonly version?: bigint | undefined;
-  /** The lifetime from now on. */
+  /** The record's new lifetime, counted from this update. */
   readonly lifetimeMs?: number | undefined;
   /** New index keys, which replace all existing index keys. */
   readonly indexKeys?: readonly Key[] | undefined;
@@ -107,7 +114,7 @@ export interface StoredRecord {
   readonly value: Uint8Array;
   /** The version to pass to a conditional write. */
   readonly version: bigint;
-  /** The log position of the creation. */
+  /** The log position at which the record was created. */
   readonly createdPosition: bigint;
   /** The creation time. */
   readonly createdAt: Date;
@@ -118,7 +125,10 @@ export interface StoredRecord {
   readonly originPosition: bigint;
   /** The expiry time, or `undefined` if the record has none. */
   readonly expiresAt: Date | undefined;
-  /** Whether the record has expired. Only kinds that retain expired records return them. */
+  /**
+   * Whether the record has expired. It can be `true` only if the record's kind retains expired
+   * records.
+   */
   readonly expired: boolean;
   /** When the record was consumed, or `undefined` if it wasn't. */
   readonly consumedAt: Date | undefined;
@@ -134,7 +144,10 @@ export interface StoredRecord {
 
 /** Options for reading records. */
 export interface RecordReadOptions extends ReadOptions {
-  /** Also returns suspended records. Set it only to find records that a logout must end, never to grant access. */
+  /**
+   * Whether to return suspended records, too. Use this option only to find the records that a
+   * logout must end, and never to grant access.
+   */
   readonly includeSuspended?: boolean | undefined;
 }
 
@@ -171,7 +184,10 @@ export interface Proof {
   readonly id: Key;
   /** The proof's expiry (`exp`): at most 400 days from now. */
   readonly expiresAt: Date;
-  /** The issue time (`iat`). A restored cluster needs it to distinguish new proofs from used proofs. */
+  /**
+   * The proof's issue time (`iat`). A cluster that was restored from a backup needs it to
+   * distinguish new proofs from proofs that may have been used before the restore.
+   */
   readonly issuedAt?: Date | undefined;
 }
 
@@ -280,7 +296,10 @@ export function deleteRecords(kind: string, indexKey: Key): Step<Done<"deleted">
 /** Returns a step that consumes a record. Only one caller succeeds. */
 export function consume(
   record: Consumption & {
-    /** The id of the family that will be created from the record. Later attempts to consume it return this id. */
+    /**
+     * The id of the family that will be created from the record. Later attempts to consume the
+     * record return this id.
+     */
     readonly familyId?: string | undefined;
   },
 ): Step<Consumed | Refused, "consume"> {
@@ -363,7 +382,7 @@ export class Records extends Operations {
     which: Omit<RequestBody<"getRecord">, "includeSuspended">,
     options: RecordReadOptions,
   ): Promise<RecordRead> {
-    // The options are checked later, so they may still be `null`.
+    // `options` has not been validated yet, so a JavaScript caller may have passed `null`.
     const includeSuspended = !isMissing(options) && options.includeSuspended === true;
     return await this.scope.find("getRecord", { ...which, includeSuspended }, options, (record) => {
       return { outcome: "found", record: recordOf(record) };
@@ -404,8 +423,9 @@ export class Records extends Operations {
   }
 
   /**
-   * Returns a record of a kind that limits guesses, by key or index key. A miss is counted and refused. Refusals
-   * include `NOT_FOUND` and `ATTEMPTS_EXCEEDED`.
+   * Returns a record by key or index key, for a kind that limits failed lookups. If no record is
+   * found, the call is refused, and counts towards the limit of `guesser`. Refusals include
+   * `NOT_FOUND` and `ATTEMPTS_EXCEEDED`.
    *
    * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
    * `DEADLINE_EXCEEDED` if the call fails.
@@ -413,7 +433,10 @@ export class Records extends Operations {
   async lookUp(
     kind: string,
     by: { readonly key: Key } | { readonly indexKey: Key },
-    /** The session or address whose misses are counted. */
+    /**
+     * Identifies the party that presents the key, such as by session id or IP address. The cluster
+     * counts failed lookups per guesser.
+     */
     guesser: Key,
     options?: ChangeOptions,
   ): Promise<{ outcome: "found"; record: StoredRecord; position: bigint } | Refused> {
@@ -440,8 +463,9 @@ export class Records extends Operations {
   /**
    * Deletes a record, and returns whether it existed. A consumed key stays consumed.
    *
-   * If given, `version` and `created` must match. With `created`, a caller that uses a record as a lock releases only
-   * its own lock. Refusals include `NOT_FOUND` and `VERSION_MISMATCH`.
+   * If given, `version` and `created` must match. If you use a record as a lock, pass `created`, so
+   * that you can't delete a later holder's record. Refusals include `NOT_FOUND` and
+   * `VERSION_MISMATCH`.
    *
    * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
    * `DEADLINE_EXCEEDED` if the call fails.
@@ -467,8 +491,9 @@ export class Records extends Operations {
   }
 
   /**
-   * Deletes up to 1,000 retained records that expired before `before`. Returns their count, and whether more remain.
-   * Refusals include `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
+   * Deletes up to 1,000 records that expired before the time `before`, for a kind that retains
+   * expired records. Returns their count, and whether more remain. Refusals include
+   * `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
    * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
    * `DEADLINE_EXCEEDED` if the call fails.

@@ -1,13 +1,17 @@
 /**
- * Simultaneous calls with the same content share one request. It lasts until the latest of their deadlines. Each
- * call stops waiting at its own deadline, or when its own signal aborts.
+ * Simultaneous calls with the same content share one request. The shared request runs until the
+ * latest deadline of these calls. Each call stops waiting at its own deadline, or when its own
+ * signal aborts.
  */
 
 import { now, within } from "../clock.js";
 import { JetonError } from "../error.js";
 import { removeListenerLimit } from "../transport/call-options.js";
 
-/** Extra wait beyond the deadline, so that the caller gets the request's own, more specific timeout error. */
+/**
+ * How long a caller keeps waiting after its deadline. This delay lets the shared request time out
+ * first, with a more specific error.
+ */
 const DEADLINE_SLACK_MS = 50;
 
 interface SharedRequest<T> {

@@ -1,4 +1,7 @@
-/** Revocations and suspensions. Each takes effect atomically at its log position, however much it matches. */
+/**
+ * Revocations and suspensions. Each takes effect atomically at its log position, regardless of how
+ * many logins it matches.
+ */
 
 import { blankFields, isEmpty, UNIX_MS_MIN, validated } from "../arguments.js";
 import { invalid, JetonError, malformed } from "../error.js";
@@ -35,8 +38,8 @@ import type { CallOptions } from "../transport/call-options.js";
 const WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll";
 
 /**
- * What to revoke: all criteria must match. An empty criterion (`""`, `undefined`) is an error, since it would match
- * all users: leave it out.
+ * What to revoke: all criteria must match. An empty criterion (`""`, `undefined`) is an error,
+ * because ignoring it could revoke all users. Omit the criteria that you don't need.
  */
 export interface Criteria {
   /** The user (`sub`). */
@@ -47,7 +50,7 @@ export interface Criteria {
   readonly device?: string;
   /** Matches the session and everything that is bound to it. */
   readonly session?: string;
-  /** The attribute `region`. */
+  /** Matches objects whose attribute `region` has this value. */
   readonly region?: string;
   /** An IP address or a CIDR range, such as `10.0.0.0/8`. */
   readonly ip?: string;
@@ -64,17 +67,23 @@ export interface Criteria {
 
 /** The criteria and exceptions of a revocation. */
 export interface RevokeWhere {
-  /** What to revoke. `"whole tenant"` also destroys registered clients: `logOutAllUsers` ends only the logins. */
+  /**
+   * What to revoke. `"whole tenant"` also destroys the registered OAuth clients. To end only the
+   * logins, call `logOutAllUsers` instead.
+   */
   readonly where: Criteria | "whole tenant";
   /** Active families to exempt. At most 16 families and sessions can be exempted in total. */
   readonly exceptFamilyIds?: readonly string[] | undefined;
   /** Active sessions to exempt, with everything that is bound to them. */
   readonly exceptSessions?: readonly string[] | undefined;
-  /** The reason, which refusals contain: at most 256 bytes. */
+  /** A description of at most 256 bytes, which later refusals of the revoked tokens include. */
   readonly reason?: string | undefined;
 }
 
-/** The numbers of objects that match the criteria directly. */
+/**
+ * The numbers of families, sessions, records and Redis keys that directly match a revocation's
+ * criteria.
+ */
 export interface Matched {
   /** The number of matching families. */
   readonly families: number;
@@ -93,7 +102,10 @@ export interface Matched {
 /** A revocation that is in force. */
 export interface RevokedWhere {
   readonly outcome: "revoked";
-  /** Everything that matches and was made before this position is revoked. It also identifies the revocation. */
+  /**
+   * The revocation's log position, which also identifies it. Everything that matches the criteria
+   * and was created before this position is revoked.
+   */
   readonly position: bigint;
   /** The numbers of matches, or `undefined` if counting took too long. */
   readonly matched: Matched | undefined;
@@ -166,8 +178,9 @@ export class Revocations extends Operations {
     try {
       return await this.#revoke({ ...request, allUsers: true }, options);
     } catch (error) {
-      // An older node ignores `all_users`, and its error suggests `whole_tenant` instead. Replace that advice, because
-      // `whole_tenant` destroys registered clients.
+      // A node before release 0.4.0 ignores `all_users`, and its error advises setting
+      // `whole_tenant`. Hide that advice, because a revocation with `whole_tenant` also destroys
+      // the registered OAuth clients.
       if (
         error instanceof JetonError &&
         error.violations.some(({ field }) => field === "whole_tenant")
@@ -274,8 +287,9 @@ export class Revocations extends Operations {
   }
 
   /**
-   * Revokes everything that derives from a subject's earlier authentications. Returns the position, or a refusal.
-   * Refusals include `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
+   * Forces a subject to authenticate again: revokes everything that was issued for an
+   * authentication that happened before this call. Returns the position, or a refusal. Refusals
+   * include `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
    * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
    * `DEADLINE_EXCEEDED` if the call fails.

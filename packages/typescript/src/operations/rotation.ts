@@ -1,4 +1,7 @@
-/** Exchanges a refresh token for its successor, which is minted and sealed here. */
+/**
+ * Exchanges a refresh token for its successor. This module generates the successor, and encrypts it
+ * before sending it to the cluster.
+ */
 
 import { timingSafeEqual } from "node:crypto";
 
@@ -39,8 +42,8 @@ export interface RefreshContext {
 export interface OpaqueRefreshContext extends RefreshContext {
   /**
    * Set this for frameworks that generate the successor before they call the storage. If another
-   * caller has rotated the token first, the cluster then accepts this call's successor as an alias
-   * of that caller's successor.
+   * caller has rotated the token first, the cluster then accepts this call's successor too, so that
+   * both successors are valid.
    */
   readonly adopt?: boolean | undefined;
 }
@@ -60,15 +63,18 @@ export interface Superseded {
 /** The result of a refresh. */
 export type Refreshed<T = RefreshToken> =
   /**
-   * `rotated`: this call exchanged the token. `replayed`: another call did, and this is the identical
-   * successor.
+   * `rotated` means that this call exchanged the token. `replayed` means that another call
+   * exchanged the token first, and that this call got the same successor.
    */
   ({ readonly outcome: "rotated" | "replayed" } & Issued<T>) | Superseded | Refused;
 
 /** The result of refreshing an opaque token. */
 export type OpaqueRefreshed =
   | Refreshed<OpaqueToken>
-  /** Another call rotated the token first, and this call's successor was accepted as an alias. */
+  /**
+   * Another call rotated the token first. The cluster has accepted this call's successor too, so
+   * both successors are valid.
+   */
   | ({ readonly outcome: "adopted" } & Issued<OpaqueToken>);
 
 /** The random values of a rotation. Tests pass fixed values. */
@@ -161,8 +167,9 @@ function rotateRequest(
 }
 
 /**
- * Decodes a rotation response. `tokenOf` builds the successor token from its secret content. That content is `own` if
- * this call rotated the token, and otherwise comes from the caller that rotated it first.
+ * Decodes a rotation response. The callback `tokenOf` builds the successor token from its secret
+ * bytes. If this call rotated the token, those bytes are `own`. Otherwise they come from the caller
+ * that rotated the token first.
  */
 function decodeRotateResponse<T>(
   { position, outcome }: RotateResponse,

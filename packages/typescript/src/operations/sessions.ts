@@ -63,7 +63,7 @@ export interface Session {
   readonly version: bigint;
   /** The number of distinct clients that joined the session, through a family or through `touch`. */
   readonly clients: number;
-  /** The log position of the creation. */
+  /** The log position at which the session was created. */
   readonly createdPosition: bigint;
   /** The creation time. */
   readonly createdAt: Date;
@@ -238,7 +238,8 @@ export class Sessions extends Operations {
   }
 
   /**
-   * Lists a subject's active sessions, or also those that ended in the last 24 hours, without payloads.
+   * Lists a subject's active sessions, without their payloads. Optionally includes the sessions
+   * that ended in the last 24 hours.
    *
    * @throws RefusedError `TENANT_UNKNOWN` during iteration if there is no such tenant.
    */

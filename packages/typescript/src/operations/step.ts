@@ -22,7 +22,10 @@ import type { Page, PageOptions } from "./pages.js";
 /** The length of a request id. */
 const REQUEST_ID_BYTES = 16;
 
-/** Refusals that indicate a fault of the calling server, not of its user. */
+/**
+ * Refusal codes that indicate a mistake in the server that calls Jeton, rather than an invalid
+ * token from a user.
+ */
 const CALLER_FAULT_CODES = ["TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST"];
 
 /** The categories of misuse that this process has already logged. */
@@ -31,7 +34,7 @@ const warned = new Set<string>();
 /** A request without the fields that {@link Scope} fills in. @internal */
 export type RequestBody<K extends Kind> = Omit<RequestOf<K>, "tenant" | "request" | "consistency">;
 
-/** The fields in which a response may carry its decision. */
+/** The fields that show whether a response contains a result or a refusal. */
 interface Decision {
   readonly position?: bigint;
   readonly read?: ReadMark | undefined;
@@ -137,9 +140,11 @@ export class Scope {
   }
 
   /**
-   * Checks that each given criterion, filter or root has a value. Always throws the violations in
-   * `empty`, which by default are the empty strings. Other missing values throw on a strict tenant,
-   * and otherwise cause a warning.
+   * Checks that each given criterion, filter or root has a value.
+   *
+   * `empty` lists the violations that throw on every tenant. By default, it lists the fields that
+   * are empty strings. Other missing values, such as `null`, throw on a strict tenant, and cause a
+   * warning on any other tenant.
    */
   checkCriteria(criteria: object, empty = blankFields(criteria, (value) => value === "")): void {
     if (empty.length > 0) {
@@ -151,14 +156,20 @@ export class Scope {
     }
   }
 
-  /** Reports a field that has no effect, if there is one. */
+  /**
+   * Reports that the caller has set `field`, which has no effect in this call. Does nothing if
+   * `field` is `undefined`.
+   */
   reportIgnored(field: string | undefined): void {
     if (field !== undefined) {
       this.reportMisuse("option", invalid({ field, problem: "has no effect in this call" }));
     }
   }
 
-  /** Returns the options of a call, after checking that they are usable, and that none belongs to another call. */
+  /**
+   * Validates and returns a call's options. Also reports options that apply only to other
+   * operations.
+   */
   checked<T extends CallOptions>(options: T, call: string): T {
     this.reportIgnored(findMisplacedOption(validated(options, "options"), call));
     return options;
@@ -261,8 +272,8 @@ export class Scope {
 
     const { code = "", message = "" } = refusal === undefined ? {} : refusalOf(refusal);
     if (CALLER_FAULT_CODES.includes(code)) {
-      // A stale request is older than the cluster's history of request ids, so an earlier attempt may have been
-      // applied.
+      // `STALE_REQUEST` means that the request is too old for the cluster to remember its id. An
+      // earlier attempt may therefore have been applied.
       const outcomeKnown = code !== "STALE_REQUEST";
       const description = `a call of the tenant ${this.tenant} was refused: ${message}`;
       this.reportMisuse("refusal", new JetonError(code, description, { outcomeKnown }));
@@ -283,7 +294,7 @@ export function stepOf<K extends StepKind, const A>(
   return { plan: () => ({ kind, request, roots, answer: result }) };
 }
 
-/** Converts a successful outcome with `granted`, or returns the refusal. @internal */
+/** Converts a successful response with the callback `granted`, or returns the refusal. @internal */
 export function decodeOutcome<R extends Decision & { readonly position: bigint }, const A>(
   response: R,
   granted: (value: SuccessValue<R>, position: bigint) => A,

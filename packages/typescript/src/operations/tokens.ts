@@ -142,7 +142,7 @@ export class Tokens extends Operations {
   async validate(
     token: AnyToken,
     options: ReadOptions & {
-      /** Refuses another client's token. */
+      /** The OAuth client's id. If it is set, a token that belongs to another client is refused. */
       readonly client?: string | undefined;
       readonly binding?: Binding | undefined;
     } = {},
@@ -242,7 +242,10 @@ const MALFORMED_TOKEN_REFUSAL: Refused = {
   position: 0n,
 };
 
-/** Replaces a malformed token in a transaction, so that the cluster refuses the step. */
+/**
+ * A token that no family has. A transaction step sends it instead of a malformed token, so that the
+ * cluster refuses the step.
+ */
 const UNKNOWN_TOKEN_PLACEHOLDER = {
   ...PresentedToken.decode(new Uint8Array()),
   opaqueDigest: new Uint8Array(16),

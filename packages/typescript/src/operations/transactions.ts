@@ -1,4 +1,7 @@
-/** Several operations in one entry of the log: all of them take effect at one position, or none. */
+/**
+ * Transactions: several operations that either all take effect at one log position, or have no
+ * effect.
+ */
 
 import { requireArray, validated } from "../arguments.js";
 import { invalid, malformed } from "../error.js";
@@ -53,7 +56,10 @@ export const step = {
   putRecord,
   updateRecord,
   deleteRecord,
-  /** Returns a step that deletes all records with an index key. It must precede steps that store that index key. */
+  /**
+   * Returns a step that deletes all records with an index key. In a transaction, this step must
+   * come before any step that stores a record with that index key.
+   */
   deleteRecords,
   consume,
   seenOnce,
@@ -68,7 +74,10 @@ export interface Condition {
   readonly comparison: Comparison;
 }
 
-/** Creates the conditions of a transaction. Conditions can't refer to record kinds that limit guesses. */
+/**
+ * Creates the conditions of a transaction. Conditions can't refer to record kinds that limit failed
+ * lookups.
+ */
 export const when = {
   /** Requires a readable record with this version and, if given, the creation position `created`. */
   recordVersion: (kind: string, key: Key, version: bigint, created?: bigint): Condition => ({
@@ -79,7 +88,7 @@ export const when = {
       },
     },
   }),
-  /** Requires that the record is readable. A consumed record counts. */
+  /** Requires that a read finds the record. A consumed record also satisfies this condition. */
   recordExists: (kind: string, key: Key): Condition => ({
     comparison: { holds: { $case: "recordExists", value: { kind, key: digestOf(key) } } },
   }),
@@ -131,7 +140,10 @@ export type Transacted<S extends Steps, O extends Steps> =
       readonly answers: Answers<O>;
       readonly position: bigint;
     }
-  /** A step was refused or superseded. No step took effect, apart from side effects of the refusal itself. */
+  /**
+   * A step was refused, or its refresh token was superseded, so no step took effect. Side effects
+   * of the refusal itself, such as a revocation for token reuse, still apply.
+   */
   | {
       readonly outcome: "stopped";
       /** The index of the first failed condition. If set, `step` is an index into `otherwise`. */
@@ -209,6 +221,6 @@ function answerOf(
     throw malformed("a step of a transaction has the answer of another one");
   }
   const response = result.answer.value;
-  // A step takes effect at the transaction's position.
+  // If the step's response has no log position of its own, use the transaction's position.
   return planned.answer({ ...response, position: response.position || position });
 }

@@ -6,9 +6,10 @@
  *                                  └ no: one request runs the exchange, the others wait for it
  * ```
  *
- * The response is sealed under the token that was presented, and kept on the cluster: no process has to remember it,
- * and the cluster can't read it. After its grace the server itself sees a used token. Clients in other languages
- * use the same format: `conformance/vectors/refresh-answers.json`.
+ * The response is sealed under the token that was presented, and kept on the cluster: no process
+ * has to remember it, and the cluster can't read it. After the grace period, a request with that
+ * token reaches your server, which sees a spent token. Clients in other languages use the same
+ * format: `conformance/vectors/refresh-answers.json`.
  */
 
 import { invalid } from "../error.js";
@@ -22,7 +23,10 @@ import { checkResultMs, hex } from "../values.js";
 export interface Presenter {
   /** The id of the authenticated client, or of an identified public client. */
   readonly client: string;
-  /** The thumbprint of the key that the request has proved: of DPoP (`jkt`) or mutual TLS (`x5t#S256`). */
+  /**
+   * The thumbprint of the client's proof-of-possession key, from DPoP (`jkt`) or mutual TLS
+   * (`x5t#S256`).
+   */
   readonly key?: string | undefined;
 }
 
@@ -30,7 +34,10 @@ export interface Presenter {
 export interface Presented extends Presenter {
   /** The refresh token. */
   readonly refreshToken: string;
-  /** The parameters of the request. Its response is only repeated for the same `scope` and `resource`. */
+  /**
+   * The request's form parameters. A stored response is replayed only to requests with the same
+   * `scope` and `resource`.
+   */
   readonly form?: { readonly scope?: unknown; readonly resource?: unknown } | undefined;
 }
 
@@ -40,15 +47,24 @@ export interface RepeatOptions extends CallOptions {
   readonly graceMs?: number | undefined;
 }
 
-/** The default timeout for waiting on another request and on the cluster. It exceeds a failover. */
+/**
+ * The default timeout for waiting for another request's refresh, and for calls to the cluster. It
+ * is long enough for the cluster to elect a new leader.
+ */
 const DEFAULT_REFRESH_TIMEOUT_MS = 30_000;
 
-/** Returns the secret that seals the response: the token, padded to the minimum length for a single flight. */
+/**
+ * Returns the secret that encrypts the stored response: the refresh token, padded to the minimum
+ * length that `singleFlight` requires.
+ */
 function secretOf(refreshToken: string): string {
   return refreshToken.padEnd(16, "\0");
 }
 
-/** Returns the name of the lock that holds the response for a refresh token. */
+/**
+ * Returns the name of the lock that serializes the refreshes of a token. The cluster stores the
+ * token response under the same name.
+ */
 export function lockOf(refreshToken: string): string {
   return `refresh/${hex(truncatedSha256(secretOf(refreshToken)))}`;
 }
@@ -133,6 +149,7 @@ export async function refreshOnce<T extends object>(
     }
   }
 
-  // Return the response even if publishing failed: the token is spent, and only this call has its successor.
+  // Return this call's token response even if it couldn't be stored for other callers. The old
+  // refresh token is spent, and only this call has its successor.
   return await ownRefresh;
 }

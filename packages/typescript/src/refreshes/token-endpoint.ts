@@ -24,10 +24,16 @@ export type ResponseHandler = (status: number, body: unknown) => Promise<void>;
 export type RefreshDecision =
   /** The middleware sends this response, since the token was exchanged already. */
   | { readonly status: 200 | 400; readonly body: object }
-  /** The endpoint responds. The callback is unset if the request is not an authenticated refresh. */
+  /**
+   * The request continues to the token endpoint. `answered` stores the endpoint's response, and is
+   * unset if the request is not an authenticated refresh.
+   */
   | { readonly answered?: ResponseHandler };
 
-/** The error response for a token that was exchanged by a different request. */
+/**
+ * The error response for a refresh token that was already exchanged for a different client,
+ * proof-of-possession key, scope or resource.
+ */
 export const REFUSED = {
   error: "invalid_grant",
   error_description:
@@ -77,8 +83,8 @@ async function decideRefresh(
       });
 
     const exchange = refreshOnce(options.tenant, presented, runEndpoint, options);
-    // If this request has run the endpoint, the promise is already resolved, and this has no
-    // effect.
+    // Respond with another request's result. If this request has run the endpoint itself, the
+    // promise is already resolved, so the call of `resolve` below has no effect.
     exchange.then((body) => {
       resolve(body === undefined ? { status: 400, body: REFUSED } : { status: 200, body });
     }, reject);

@@ -1,4 +1,4 @@
-/** Key derivation, and unambiguous encodings for its context. */
+/** Derives encryption keys, and encodes the inputs of the derivation unambiguously. */
 
 import { createHmac } from "node:crypto";
 

@@ -7,7 +7,8 @@
  * value   = 1 │ u8 count │ wrap × count │ nonce (24) │ XChaCha20-Poly1305(data key, context, value)
  * ```
  *
- * A random data key seals one value, and is wrapped once for each key that has to open it.
+ * Each value is encrypted with its own random data key. The data key is then encrypted (wrapped)
+ * once for each decryption key (opener) that must be able to read the value.
  */
 
 import { invalid } from "../error.js";

@@ -50,7 +50,7 @@ export function opaqueSealParams(
   return { version: 2, purpose: "jeton/seal/2", secret: Buffer.from(text), context, aad };
 }
 
-/** Returns the parameters for sealing a single flight's result. */
+/** Returns the parameters for encrypting a result of `Locks.singleFlight`. */
 export function flightSealParams(
   tenant: string,
   lock: string,

@@ -1,9 +1,10 @@
 /**
  * Saves sessions for frameworks that pass only an id and a value, so that a slow request can't undo a revocation.
  *
- * The key of a revoked or expired record is free, so a later save would recreate the session. This module therefore
- * remembers which record each session was read from. A save only replaces that record, and keeps its origin position,
- * so that revocations still apply. A saved session is deleted from the previous store, whose copy would otherwise
+ * Once a record is revoked or has expired, a new record can be created under its key, so a later
+ * save would recreate the session. This module therefore remembers which record each session was
+ * read from. A save only replaces that record, and keeps its origin position, so that revocations
+ * still apply. A saved session is deleted from the previous store, whose copy would otherwise
  * reappear once the record has ended.
  */
 
@@ -21,7 +22,10 @@ export interface PreviousStorage {
 /** The current value of a key. */
 export interface CurrentValue {
   readonly text: string | undefined;
-  /** The record in Jeton, or `undefined` if neither a value nor a tombstone exists. */
+  /**
+   * The record in Jeton, which is empty if it only marks a deletion. `undefined` if there is no
+   * record.
+   */
   readonly found?: StoredValue | undefined;
 }
 
@@ -36,8 +40,8 @@ interface SessionRead {
 /** The longest that a request may take from reading its session to saving it. */
 const REQUEST_MS_MAX = 300_000;
 /**
- * The number of session reads that must accumulate before older reads are discarded, even if those
- * are older than `REQUEST_MS_MAX`.
+ * The minimum number of session reads to remember. Until this many have accumulated, even reads
+ * older than `REQUEST_MS_MAX` are kept.
  */
 const CACHED_READS_MIN = 50_000;
 
@@ -49,8 +53,8 @@ export class ReadSessions {
   readonly #records: SealedRecords;
   readonly #previous: PreviousStorage | undefined;
   /**
-   * The recent reads by session id, in two generations. `#older` is discarded when `#newer` is full and no running
-   * request can still need the older reads.
+   * The recent reads by session id, split into a newer and an older map. `#older` is discarded when
+   * `#newer` is full and no running request can still need the older reads.
    */
   #newer = new Map<string, SessionRead>();
   #older = new Map<string, SessionRead>();
@@ -61,7 +65,10 @@ export class ReadSessions {
     this.#previous = previous;
   }
 
-  /** Reads a value from Jeton, or else from the previous store. Records the origin of a session. */
+  /**
+   * Reads a value from Jeton, or else from the previous store. For a session, also remembers its
+   * origin position, which `save` needs.
+   */
   async read(key: string, isSession = true, options?: RecordReadOptions): Promise<CurrentValue> {
     let response = await this.#records.get(key, options);
     if (this.#previous !== undefined && acceptedOr(response, "NOT_FOUND") === undefined) {
@@ -97,8 +104,9 @@ export class ReadSessions {
   /** Stores a session. If the session has ended, the write is silently skipped. */
   async save(id: string, text: string, writeOptions: WriteOptions): Promise<void> {
     const read = this.#newer.get(id) ?? this.#older.get(id);
-    // Require the same record only if the read is recent. After a longer time, the application may
-    // be storing a new value under the key of an expired value.
+    // If the session was read recently, the write may only replace the very record that was read.
+    // Drop this condition after `REQUEST_MS_MAX`, because the application may by then be storing a
+    // new value under the key of an expired value.
     const created = read && now() <= read.readAt + REQUEST_MS_MAX ? read.created : undefined;
     // Skip a create-if-absent write for a session that this process has read from Jeton. The write could only succeed
     // if the session had ended, and would restore it.

@@ -3,8 +3,8 @@
  * that the cluster never sees.
  *
  * During a secret rotation, a value is stored under either the new or the old secret. Each write
- * moves the value to the writer's first secret. Index keys are hashed with every secret, so a
- * single read by index key finds the value.
+ * encrypts the value with the first secret in the writing process's list. Index keys are hashed
+ * with every secret, so a single read by index key finds the value.
  */
 
 import { JetonError } from "../error.js";
@@ -24,14 +24,14 @@ import type { Digest, Pepper } from "../tokens/digest.js";
 import type { StorageSecrets } from "./secrets.js";
 
 /**
- * The lifetime of the tombstone that `end` writes if the key has no value. The cluster retains the
- * tombstone for one more day.
+ * The lifetime of the empty, consumed record that `end` writes for a key without a value. That
+ * record blocks later writes to the key. The cluster retains it for one day beyond this lifetime.
  */
 const TOMBSTONE_LIFETIME_MS = 60_000;
 
 /**
- * The maximum number of a record's index keys. Each index key also adds a key that can decrypt the
- * record's value.
+ * The maximum number of index keys per record. A decryption key for the record's value is derived
+ * from each index key.
  */
 const INDEX_KEYS_MAX = 8;
 /**
@@ -58,11 +58,16 @@ export interface StoredValue {
 
 /** Options for storing a value. */
 export interface WriteOptions extends Omit<NewRecord, "kind" | "key" | "value" | "indexKeys"> {
-  /** Secondary keys that can find and decrypt the value. */
+  /**
+   * Index keys for the value. Each of them can be used both to find the value and to decrypt it.
+   */
   readonly others?: readonly string[] | undefined;
 }
 
-/** Stores, finds and ends the sealed values of one kind, under whichever secret they were stored with. */
+/**
+ * Stores, finds and ends the encrypted values of one record kind. A value is found whichever of the
+ * configured storage secrets it was encrypted with.
+ */
 export class SealedRecords {
   readonly kind: string;
   readonly #tenant: Tenant;
@@ -95,12 +100,15 @@ export class SealedRecords {
     return acceptedOr(await this.get(key), "NOT_FOUND");
   }
 
-  /** Finds a value that a logout must end, even if a suspension hides it. It must never grant access. */
+  /**
+   * Returns a value even if it is suspended, so that a logout can end it. Never use the result to
+   * grant access.
+   */
   async findToEnd(key: string): Promise<StoredValue | undefined> {
     return acceptedOr(await this.get(key, { includeSuspended: true }), "NOT_FOUND");
   }
 
-  /** Returns the newest value with a secondary key. */
+  /** Returns the newest value that has the index key `other`. */
   async newest(other: string, options?: RecordReadOptions): Promise<StoredValue | Refused> {
     const { records } = this.#tenant;
     return await this.#tryEachSecret(async (pepper) =>
@@ -112,7 +120,10 @@ export class SealedRecords {
     );
   }
 
-  /** Stores a value, or a tombstone if `text` is undefined. With `created`, the record must still exist. */
+  /**
+   * Stores a value. If `text` is `undefined`, stores an empty record that marks a deletion. If
+   * `writeOptions.created` is set, the write succeeds only if the record still exists.
+   */
   async put(
     key: string,
     text: string | undefined,
@@ -125,8 +136,9 @@ export class SealedRecords {
       return await this.#tenant.records.put(put);
     }
     if (writeOptions?.created !== undefined) {
-      // Re-encrypting a value with another secret changes its record's creation position. Read the record to find out
-      // whether the value still exists.
+      // The write requires that the value still exists. Comparing creation positions can't show
+      // that here, because re-encrypting a value with another secret creates a new record. Read the
+      // value instead.
       const current = await this.get(key, { includeSuspended: true });
       return current.outcome === "refused"
         ? current
@@ -159,14 +171,20 @@ export class SealedRecords {
     return await this.#move(this.record(key, text, writeOptions), [keyDigest], unchanged);
   }
 
-  /** Reseals a value of an older secret with the first secret, so that the older secret can be retired. */
+  /**
+   * If a value is encrypted with an older storage secret, re-encrypts it with the first secret in
+   * the list, so that the older secret can be retired.
+   */
   async renew(key: string, found: StoredValue, writeOptions?: WriteOptions): Promise<void> {
     if (found.text !== undefined && found.pepper !== this.#secrets.peppers[0]) {
       await this.replace(key, found.text, found, writeOptions);
     }
   }
 
-  /** Atomically stores a record and deletes its copies under other secrets, if the conditions hold. */
+  /**
+   * Stores a record, and deletes the copies of its value that are encrypted with other storage
+   * secrets. Both happen in one transaction, and only if `conditions` hold.
+   */
   async #move(
     put: NewRecord,
     oldKeys: readonly Digest[],
@@ -202,7 +220,10 @@ export class SealedRecords {
     });
   }
 
-  /** Deletes a value and marks its key as consumed, so that a late write can't restore it. */
+  /**
+   * Deletes a value, and marks its record as consumed, so that a request that is still running
+   * can't write the value back.
+   */
   async end(key: string): Promise<void> {
     await this.#secrets.check();
     for (const pepper of this.#secrets.peppers) {
@@ -232,9 +253,10 @@ export class SealedRecords {
     }
   }
 
-  /** Deletes a value. A consumed key stays consumed. */
+  /** Deletes a value. If its record was consumed, the cluster still remembers the consumption. */
   async delete(key: string): Promise<void> {
-    // Use one transaction, because another process may move the value between secrets.
+    // The value has a different record for each storage secret. Delete all of them in one
+    // transaction, because another process may be moving the value from one record to another.
     const steps = this.#secrets.peppers.map((pepper) =>
       step.deleteRecord(this.kind, pepper.digest(key)),
     );
@@ -307,8 +329,9 @@ export class SealedRecords {
   }
 
   /**
-   * Looks a value up with each secret, and confirms atomically that a value that wasn't found is absent. During a
-   * secret rotation, other processes may move the value from one secret to another between the reads.
+   * Looks a value up with each storage secret. If no read finds the value, confirms its absence in
+   * one transaction. That check is needed during a secret rotation: between two reads, another
+   * process may re-encrypt the value, which moves it to another record.
    */
   async #lookUpConsistently<T extends LookupResult>(
     key: string,

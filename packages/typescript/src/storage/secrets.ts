@@ -24,7 +24,10 @@ export interface SecretOptions {
   readonly secret: Secrets | undefined;
 }
 
-/** The refusals which mean that another process has changed a record since it was read: read it again. */
+/**
+ * The refusal codes which mean that another process has changed a record since it was read. The
+ * caller should read the record again, and retry.
+ */
 export const WRITE_CONFLICT_CODES = [
   "VERSION_MISMATCH",
   "NOT_FOUND",
@@ -32,12 +35,12 @@ export const WRITE_CONFLICT_CODES = [
   "EXPIRED",
 ] as const;
 
-/** The key of the record that verifies the secrets. */
+/** The lookup key of the record that each process decrypts to verify its storage secrets. */
 const VERIFIER_KEY = "the secrets of this kind";
 
 /** Holds the secrets of one kind of data, and checks that the stored data was sealed with one of them. */
 export class StorageSecrets {
-  /** One pepper for each secret. The first is used for writes. */
+  /** One pepper for each storage secret. Writes use the first pepper. */
   readonly peppers: readonly [Pepper, ...Pepper[]];
   readonly #tenant: Tenant;
   readonly #kind: string;
@@ -78,7 +81,8 @@ export class StorageSecrets {
       openers.some((opener) => records.open(kind, key, value, opener) !== undefined);
 
     for (;;) {
-      // A process that starts while the tenant is suspended must be able to log users out.
+      // Read the record that verifies the secrets even if the tenant is suspended. Otherwise a
+      // process that starts during a suspension couldn't log users out.
       const read = await records.get(kind, key, { includeSuspended: true });
       const verifier = acceptedOr(read, "NOT_FOUND")?.record;
       if (verifier !== undefined && opens(verifier.value, openers.slice(0, 1))) {
@@ -91,8 +95,8 @@ export class StorageSecrets {
         throw new JetonError("SEAL_UNREADABLE", message);
       }
 
-      // The verifier record is missing, or only an older secret decrypts it. Write it for all of
-      // this process's secrets, and check again.
+      // The record that verifies the secrets is missing, or only an older secret decrypts it. Write
+      // it so that each of this process's secrets can decrypt it, and check again.
       const value = records.seal(kind, key, "", openers);
       const put = await records.put({ kind, key, value, when: verifier?.version ?? "absent" });
       acceptedOr(put, ...WRITE_CONFLICT_CODES);

@@ -43,7 +43,10 @@ export class Digest extends Hidden {
   }
 }
 
-/** A random key, as text or bytes, or the digest of any key. */
+/**
+ * A record's key: either an unguessable string or byte array, which the client hashes, or a digest
+ * that was already computed.
+ */
 export type Key = string | Uint8Array | Digest;
 
 /** Returns the first 16 bytes of the SHA-256 of a random key. */
@@ -136,8 +139,8 @@ export class Pepper extends Hidden {
    * key, such as a `user_code`.
    */
   opener(key: string): Opener {
-    // Without the prefix, this would be the same HMAC as in `digest`, and the cluster would know
-    // half of the decryption key.
+    // The prefix `open:` makes this HMAC differ from the HMAC in `digest`. The cluster stores the
+    // first half of that HMAC, so without the prefix it would know half of the decryption key.
     return new Opener(this.#mac(`open:${key}`));
   }
 

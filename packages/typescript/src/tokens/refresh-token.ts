@@ -6,7 +6,8 @@
  *                    1       2       4          16         8          32      16   = 79 bytes
  * ```
  *
- * The cluster never sees the text: the client parses it, and the digest of its secret is sent.
+ * The cluster never sees the text: the client library parses the token, and sends a digest in place
+ * of the token's secret.
  */
 
 import { createHash, timingSafeEqual } from "node:crypto";

@@ -1,8 +1,9 @@
 /**
  * Decides which addresses a client may use, and in which order it tries them.
  *
- * A failure names the leader, but could be forged on the way to the client. So the client connects only to
- * addresses from its configuration, or from the status of a node that it is connected to.
+ * A node's error response may contain the leader's address, but an attacker could forge that
+ * address. So the client connects only to addresses from its configuration, or from the status of a
+ * node that it is connected to.
  */
 
 import { ENDPOINTS_MAX, type Settings } from "../settings.js";

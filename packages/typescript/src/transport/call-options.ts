@@ -9,8 +9,8 @@ export interface CallOptions {
 }
 
 /**
- * Lets any number of calls, views and watches listen to one signal: Node 20 reports more than ten listeners as a
- * leak of memory.
+ * Removes the listener limit of an `AbortSignal`, so that any number of calls, views and watches
+ * can share it. Node.js 20 otherwise warns of a memory leak at more than ten listeners.
  */
 export function removeListenerLimit(signal: AbortSignal | undefined): void {
   if (signal === undefined) {
@@ -19,6 +19,7 @@ export function removeListenerLimit(signal: AbortSignal | undefined): void {
   try {
     setMaxListeners(Infinity, signal);
   } catch {
-    // A signal from a polyfill has no listener limit.
+    // Ignore the error: it means that the `AbortSignal` comes from a polyfill, which has no
+    // listener limit to remove.
   }
 }

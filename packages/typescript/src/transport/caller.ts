@@ -32,11 +32,11 @@ export interface AttemptOptions extends CallOptions {
    * node, as the request's age. Default: now.
    */
   readonly firstAt?: number;
-  /** Prepares the request for an attempt. */
+  /** A callback that runs before each attempt, to update the request. */
   readonly prepare?: (() => void) | undefined;
 }
 
-/** Sends the calls of one client, and repeats them as far as that is safe. */
+/** Sends the calls of one client, and retries failed calls when that is safe. */
 export class Caller {
   readonly router: Router;
   /** Work that must finish before the client closes. */

@@ -19,8 +19,8 @@ import { FrameReader, encodeFrame } from "./frames.js";
 /** The HTTP/2 flow control window, which exceeds a node's largest message. */
 const WINDOW_BYTES = 4 * 1024 * 1024;
 /**
- * A keep-alive ping times out after 95 % of its timeout, because the timer that checks the ping may
- * fire slightly early.
+ * A keep-alive ping counts as timed out once this fraction of its timeout has passed, because the
+ * timer that checks the ping may fire slightly early.
  */
 const TIMER_TOLERANCE = 0.95;
 
@@ -40,10 +40,10 @@ export class StreamEnd extends Error {
 
 /** The normal end of a stream, with status OK. */
 const DONE = new StreamEnd("the node ended the stream");
-/** The end of a stream whose caller has stopped waiting. */
+/** The result of a stream that the client ended because its timeout had passed. */
 export const TIMED_OUT = new StreamEnd("no answer in time");
 
-/** Reads messages of one type, as the generated code does. */
+/** A decoder for one protobuf message type. The generated code implements this interface. */
 export interface Decoder<T> {
   decode(bytes: Uint8Array): T;
 }
@@ -108,8 +108,8 @@ export class Connection {
     const socket = dial(new URL(origin), settings).unref();
     const session = http2.connect(origin, {
       settings: { enablePush: false, initialWindowSize: WINDOW_BYTES },
-      // The limit is in MB. It is high because Node.js drops a node's error status while the unsent data exceeds the
-      // limit.
+      // Raise the connection's memory limit, which is in MB. While unsent data exceeds this limit,
+      // Node.js drops any error status that the Jeton node sends.
       maxSessionMemory: 4_096,
       createConnection: () => socket,
     });
@@ -151,12 +151,12 @@ export class Connection {
     try {
       return authorization(settings) !== this.#authorization;
     } catch {
-      // No valid replacement key is available.
+      // The configured API key is unreadable or invalid, so there is no newer key to switch to.
       return false;
     }
   }
 
-  /** Calls `notify` when the connection is gone, and all its streams with it. */
+  /** Calls `notify` once the connection and all its streams have closed. */
   onGone(notify: () => void): void {
     this.#session.once("close", notify);
   }
@@ -316,7 +316,8 @@ export class Connection {
         return;
       }
 
-      // After a stall of the event loop, timers fire before pending I/O. Process the I/O first.
+      // After a stall of the event loop, this timer may fire although data from the node is waiting
+      // to be read. Let Node.js read that data before deciding on a timeout.
       setImmediate(() => {
         // Measure the silence from the ping or from the last received data, whichever is later.
         // Received data thus restarts the ping's timeout, but doesn't cancel it.
@@ -347,7 +348,8 @@ function dial(url: URL, { tls: options }: Settings): net.Socket {
     host,
     port,
     secureContext: secureContext(options),
-    // An IP address can't be sent as server name (RFC 6066), but the certificate must name it.
+    // TLS doesn't allow an IP address in the SNI extension (RFC 6066), so omit `servername` for
+    // one. The node's certificate must still contain that IP address.
     ...(net.isIP(name) === 0 ? { servername: name } : {}),
     // Verify the certificate even if `NODE_TLS_REJECT_UNAUTHORIZED` disables verification for the process.
     rejectUnauthorized: true,

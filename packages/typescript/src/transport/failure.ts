@@ -29,7 +29,7 @@ const CODES = [
 /** A gRPC code, by its name. */
 export type Code = (typeof CODES)[number];
 
-/** A node's failure, instead of a response. */
+/** An error that a node has returned instead of a response. */
 export interface NodeFailure {
   readonly code: Code;
   /**
@@ -42,7 +42,7 @@ export interface NodeFailure {
   /** Whether the request certainly had no effect. */
   readonly notExecuted: boolean;
   readonly violations: readonly Violation[];
-  /** The leader's client address, if the node knows that another node leads. */
+  /** The leader's client address, if the failure comes from a follower that knows the leader. */
   readonly leader: string | undefined;
 }
 

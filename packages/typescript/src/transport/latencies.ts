@@ -11,7 +11,9 @@ import { NO_BYTES } from "../values.js";
 import { Connection } from "./connection.js";
 
 const STATUS = "/jeton.admin.v1.ClusterService/GetStatus";
-/** The number of sequential calls per measurement. The fastest call counts. */
+/**
+ * The number of sequential calls per latency measurement. The shortest round trip is the result.
+ */
 const CALLS_PER_MEASUREMENT = 3;
 /** An endpoint counts as near if its round-trip time exceeds the lowest round-trip time by at most this much. */
 const NEAR_TOLERANCE_MS = 5;
@@ -63,7 +65,8 @@ export class EndpointLatencies {
   choose(current: string, leader: string): string {
     const own = this.#latencies.get(current);
     if (own?.ms === Infinity && own.dueAt === Infinity) {
-      // Wait for the current node's first measurement, because it may still be the nearest.
+      // Stay with the current node until its latency has been measured, because it may turn out to
+      // be the nearest node.
       return current;
     }
 

@@ -2,7 +2,8 @@
  * Multiplexes operations on one stream. Calls from one turn of the event loop are batched into one message.
  * Responses arrive in any order, and are matched by tag.
  *
- * An operation's age and remaining time are set when it is sent, so that they include the time in the queue.
+ * Each operation carries the time since its first attempt, and the time left until its timeout.
+ * Both are computed when the operation is sent, so that they account for the wait in the queue.
  *
  * An oversized message ends the stream for all callers. Batches therefore stay below the size that every node
  * accepts, and a larger operation is sent alone. If a node still rejects the size, only the largest operation
@@ -32,7 +33,7 @@ interface PendingCall {
   readonly tag: number;
   readonly request: AnyRequest;
   readonly attempt: Attempt;
-  /** The caller's span. */
+  /** The caller's OpenTelemetry span, as a W3C `traceparent` value. */
   readonly traceparent: string;
   readonly settle: (outcome: Outcome) => void;
   readonly timer: NodeJS.Timeout;
@@ -112,7 +113,8 @@ export class Pipe {
           signal?.removeEventListener("abort", aborted);
           resolve(outcome);
         },
-        // After a stall of the event loop, timers fire before pending I/O. Process the I/O first.
+        // After a stall of the event loop, this timer may fire although data from the node is
+        // waiting to be read. Let Node.js read that data before deciding on a timeout.
         timer: setTimeout(() => setImmediate(giveUp, "timeout"), attempt.endsAt - now()),
         sent: undefined,
       };
@@ -236,7 +238,10 @@ function refusal(reason: string, message: string): FailedAttempt {
   return { status: "failure", failure: { code: "INVALID_ARGUMENT", reason, message, ...details } };
 }
 
-/** A framed `PipelineRequest`, whose field 1 has the operations. */
+/**
+ * Encodes operations as the repeated field 1 of a `PipelineRequest`, and adds the gRPC frame
+ * header.
+ */
 function encodeBatch(operations: readonly Uint8Array[]): Buffer {
   const writer = new BinaryWriter();
   operations.forEach((operation) => writer.tag(1, WireType.LengthDelimited).bytes(operation));

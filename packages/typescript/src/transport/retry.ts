@@ -9,26 +9,29 @@
  * | the rotation limit | after an attempt that may have happened | – |
  * | anything else | no | as before; yes if it is `INTERNAL` |
  *
- * Once an attempt may have had an effect, no later failure changes that: the first one may still be on its way.
- * Only a response decides.
+ * Once an attempt may have had an effect, no later failure changes that: that attempt may still be
+ * in transit. Only a response shows whether the write was applied.
  *
- * Retries use exponential backoff with jitter, so that the clients of a failed node don't reconnect at the same
- * time. The cluster's retry delay is honoured, except the first time that a failure names the leader: the
- * delay is meant for calls to the same node.
+ * Retries use exponential backoff with jitter, so that the clients of a failed node don't reconnect
+ * at the same time. The client waits for the retry delay that a node requests. It skips that delay
+ * for the first redirect to the leader, because the delay is meant for retries at the same node.
  */
 
 import { JetonError, malformed } from "../error.js";
 import type { NodeFailure } from "./failure.js";
 import type { FailedAttempt } from "./operation.js";
 
-/** Why a retry is safe: the call is a read, or the cluster deduplicates it by its request id. */
+/**
+ * Why a retry is safe. `"read"`: the call changes nothing. `"named"`: the call has a request id, by
+ * which the cluster deduplicates it.
+ */
 export type RetrySafety = "read" | "named";
 
 /** The maximum number of leader redirects for one operation. */
 const REDIRECTS_MAX = 3;
 /**
- * The time that must remain until the deadline for another retry, once the cluster has reported a
- * failure.
+ * After the cluster has reported a failure, a call is retried only if at least this much time
+ * remains until its deadline.
  */
 const LAST_ATTEMPT_MIN_MS = 50;
 const BACKOFF_FIRST_MS = 10;
@@ -58,7 +61,7 @@ export class Retry {
   /** When the latest attempt has to end. */
   #endsAt = Infinity;
   #redirects = 0;
-  /** Whether any attempt found a node. */
+  /** Whether any attempt has reached a node. */
   #hasReachedNode = false;
   /** Whether any attempt may have taken effect. */
   #isOutcomeUnknown = false;
@@ -87,8 +90,8 @@ export class Retry {
 
   /** Decides whether and when to retry a failed attempt, given the call's remaining time. */
   evaluate(outcome: FailedAttempt, now: number, leftMs: number): RetryDecision {
-    // Recognize a timeout by the outcome as well as by the clock, because both the node and the
-    // local timer may report it slightly before the attempt's deadline.
+    // Detect a timeout from the attempt's outcome, and not only from the clock. Both the node and
+    // the local timer may report a timeout slightly before the attempt's deadline.
     const isLate =
       outcome.status === "failure"
         ? outcome.failure.code === "DEADLINE_EXCEEDED"
@@ -143,7 +146,8 @@ export class Retry {
     }
 
     this.#lastFailure = message;
-    // Fail over after transient failures only, because limits are the same on every node.
+    // Switch to another node only after a transient failure. A call that has exceeded a limit would
+    // meet the same limit on every node.
     const next = this.#planRetry(failure.retryAfterMs ?? 0, isTransient, message, leftMs, failure);
     const mayRedirect =
       this.#redirects === 0 || (this.#redirects < REDIRECTS_MAX && next.error === undefined);

@@ -1,10 +1,11 @@
 /**
  * Decides which node to use, and when to fail over.
  *
- * One node is *current*, and gets all operations on one stream. If the stream breaks or the node can't serve, the
- * next endpoint or member becomes current; working connections are kept for later. Only operations whose failure
- * names the leader are sent there. Once a second, a background task discovers the members, and may make a nearer endpoint or
- * the leader current.
+ * One node is *current*, and gets all operations on one stream. If the stream breaks or the node
+ * can't serve, the next endpoint or member becomes current; working connections are kept for later.
+ * If an operation fails with a redirect to the leader, only that operation is resent to the leader.
+ * Once a second, a background task discovers the members, and may switch to a nearer endpoint or to
+ * the leader.
  */
 
 import { now, sleep, within } from "../clock.js";
@@ -83,8 +84,8 @@ export class Router {
   }
 
   /**
-   * Opens a connection. Requests to a discovered address carry the cluster id, because another cluster may
-   * have reused the address.
+   * Opens a connection. Requests to a discovered address carry the expected cluster id, because the
+   * address may by now belong to a node of another cluster.
    */
   dial(origin: string, background = false): Promise<Connection> {
     const cluster = this.settings.endpoints.includes(origin) ? "" : this.#cluster;
@@ -102,7 +103,10 @@ export class Router {
     return node !== undefined && "pipe" in node ? node : undefined;
   }
 
-  /** Returns the origin of the leader that `from` redirects to, if the client may connect to it. */
+  /**
+   * Checks the leader address that the node `from` has reported. Returns the normalized address if
+   * the client may connect to it, and `undefined` otherwise.
+   */
   async follow(address: string | undefined, from: Node, ms: number): Promise<string | undefined> {
     const leader = this.#originOf(address);
     // A node that redirects to itself may be stepping down, so retry with backoff.
@@ -110,8 +114,8 @@ export class Router {
       return undefined;
     }
     if (this.addresses.mayConfirm(leader, now())) {
-      // The status request alone would let the process exit during this call. The timer in `within`
-      // keeps the process running.
+      // The process must not exit while a call waits here. The request in `discoverMembers` doesn't
+      // keep the process running, but the timer in `within` does.
       await within(this.discoverMembers(from.connection), ms);
     }
 
@@ -129,8 +133,9 @@ export class Router {
 
   /** Records that calls or a watch have failed over from a node. */
   recordFailover(connection: Connection, why: string): void {
-    // Move the address to the end of the list, unless it is the only endpoint and its connection has closed. Such an
-    // endpoint may be a load balancer, which can route a new connection to a healthy node.
+    // Try the failed address last from now on. The exception is a sole configured endpoint whose
+    // connection has closed: it may be a load balancer, which can route a new connection to a
+    // healthy node.
     if (connection.closeReason === undefined || this.settings.endpoints.length > 1) {
       this.addresses.putLast(connection.origin);
     }
@@ -160,7 +165,7 @@ export class Router {
     if (reason !== "UNAUTHENTICATED" || !node.connection.usesOutdatedKey(this.settings)) {
       return false;
     }
-    // The other outstanding calls on this connection would be rejected, too.
+    // Close the connection, because its other pending calls use the same rejected API key.
     node.pipe.close("its API key was replaced");
     node.connection.close("its API key was replaced");
     return true;
@@ -202,7 +207,8 @@ export class Router {
       if ("pipe" in node) {
         return this.#makeCurrent(node);
       } else if (node.status === "failure") {
-        // Report this failure if no other node works, because it has a specific reason.
+        // Remember this node's failure, and report it if no other node works. It explains more than
+        // a connection error does.
         closed = node;
       } else {
         errors.push(`${origin}: ${node.why}`);
@@ -261,7 +267,7 @@ export class Router {
     while (!this.closed.aborted) {
       const from = this.current;
       const node = from && (await this.#findBetterNode(from.connection));
-      // Don't override a failover that happened in the meantime.
+      // Switch to the better node only if no failover has changed the current node in the meantime.
       if (node !== undefined && "pipe" in node && this.#current === from) {
         this.#makeCurrent(node);
       }

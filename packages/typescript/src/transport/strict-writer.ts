@@ -1,13 +1,17 @@
 /**
  * A protobuf writer that checks the types of strings and bytes.
  *
- * The default writer encodes `undefined` as "undefined", which would merge all users without a name. It also
- * replaces a lone surrogate with U+FFFD, which would identify a different user.
+ * The default writer encodes `undefined` as "undefined", so all calls with a missing subject would
+ * refer to the same user. It also replaces a lone surrogate with U+FFFD, which would identify a
+ * different user.
  */
 
 import { BinaryWriter } from "@bufbuild/protobuf/wire";
 
-/** Free-text fields, which may contain lone surrogates. A logout must not fail because its reason was truncated. */
+/**
+ * Free-text fields, in which lone UTF-16 surrogates are allowed. Truncating a string can split a
+ * surrogate pair, and a logout must not fail because its `reason` was truncated.
+ */
 const FREE_TEXT_FIELDS = ["reason", "origin", "proof", "region"];
 
 /** Writes one request. @throws TypeError for a value of the wrong type. */
@@ -42,7 +46,10 @@ export class StrictWriter extends BinaryWriter {
   }
 }
 
-/** Returns whether a string occurs in an identifying field of a request. Attributes are maps, and are skipped. */
+/**
+ * Returns whether `text` is the value of a request field other than the `FREE_TEXT_FIELDS`.
+ * Attributes are stored in a `Map`, which this function doesn't search.
+ */
 function occursInIdentifier(part: unknown, text: string): boolean {
   return part instanceof Object && !ArrayBuffer.isView(part)
     ? Object.entries(part).some(

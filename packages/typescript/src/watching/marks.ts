@@ -30,8 +30,9 @@ interface RevocationEntry {
 const CUTOFF_CRITERIA = ["subject", "client", "device", "session"] as const;
 
 /**
- * The tolerated clock skew between a token's issuer and the cluster. A cutoff also revokes a token
- * without a position if the token's issue time is up to this long after the cutoff.
+ * The tolerated clock skew between a token's issuer and the cluster. A token without a log position
+ * is checked by its issue time, and counts as revoked even if it was issued up to this long after a
+ * cutoff.
  */
 export const SKEW_MS = 5_000;
 
@@ -61,7 +62,7 @@ export class RevocationMarks {
     return this.#isComplete;
   }
 
-  /** The number of revocations in the index. */
+  /** The number of revocations that the view holds. */
   get size(): number {
     return this.#marks.size;
   }
@@ -151,7 +152,7 @@ export class RevocationMarks {
       return cutoff === undefined ? ACTIVE : denied("POSITION", cutoff);
     }
 
-    // A token without an issue time may be older than any revocation.
+    // Treat a token without an issue time as older than every revocation.
     const issuedMs = claims.issuedAt?.getTime() ?? 0;
     const cutoff = this.#firstCutoff(claims, (mark) => issuedMs <= mark.atMs + SKEW_MS);
     return cutoff === undefined ? ACTIVE : denied("IAT", cutoff);
@@ -216,7 +217,10 @@ function denied(basis: Basis, { cause, position, atMs }: RevocationEntry): Acces
   return { verdict: "denied", basis, cause, position, at: new Date(atMs) };
 }
 
-/** Joins names into a key. Names contain no control characters, so keys can't collide. */
+/**
+ * Joins names into one map key. The separator is a control character, which no name contains, so
+ * different names give different keys.
+ */
 function keyOf(...names: readonly string[]): string {
   return names.join("\0");
 }

@@ -62,13 +62,18 @@ export interface RevocationNotice {
 
 /** Options for watching revocations. */
 export interface WatchOptions {
-  /** Where to begin: with a snapshot, with new notices (default), or after the `place` of an earlier one. */
+  /**
+   * Where the watch starts: with a snapshot of all current revocations, with the next revocation
+   * (default), or after an earlier notice, whose cursor you pass as `place`.
+   */
   readonly from?: "snapshot" | "now" | { readonly place: string } | undefined;
   /** Ends the watch. */
   readonly signal?: AbortSignal | undefined;
 }
 
-/** The cursor that restarts a snapshot. */
+/**
+ * The cursor of a notice in the middle of a snapshot. Resuming from it loads a whole new snapshot.
+ */
 const RESTART_SNAPSHOT_CURSOR = "snapshot";
 const EMPTY_EVENT: RevocationEvent = { at: undefined, untilUnixMs: undefined, changes: [] };
 
@@ -98,7 +103,8 @@ export async function* notices(
   try {
     for await (const update of watchRevocations(router, { tenant, from: start, ...times })) {
       if (update.kind === "snapshot") {
-        // An empty snapshot needs a notice, too, because it replaces earlier notices.
+        // Send a notice even for an empty snapshot, so that the consumer discards the revocations
+        // that it received earlier.
         const events = update.events.length === 0 ? [EMPTY_EVENT] : update.events;
         for (const [place, event] of events.entries()) {
           const notice = noticeOf(event, update.at, place === 0 ? "first" : "more");

@@ -24,7 +24,10 @@ import { watchRevocations } from "./watcher.js";
 
 /** The interval for pruning expired revocations. */
 const PRUNE_INTERVAL_MS = 60_000;
-/** How often the view takes a new snapshot while it has a revocation that this release doesn't know. */
+/**
+ * How often the view reloads its snapshot while it holds a revocation whose type this client
+ * library doesn't know.
+ */
 const RESNAPSHOT_INTERVAL_MS = 60_000;
 
 /** The minimum retry delay after the cluster has rejected the tenant or the API key. */
@@ -37,7 +40,7 @@ const OLD_TOKEN_WARNING =
 
 /** Options for a {@link RevocationView}. */
 export interface ViewOptions {
-  /** The age beyond which the view is stale. Default 3 s. */
+  /** The view is stale if no node has confirmed it as up to date for this long. Default 3 s. */
   readonly maxStalenessMs?: number | undefined;
   /**
    * The behaviour of a stale view. `"deny"` (default): no token is active. `"allow"`: the view uses its old data, and
@@ -66,7 +69,7 @@ export class RevocationView implements Disposable {
   readonly #access: AccessTokens;
   readonly #router: Router;
   readonly #closed = new AbortController();
-  /** The pending calls of `fresh`, which wake at the next message or node failure. */
+  /** Callbacks that wake the pending calls of `fresh` when a message arrives or the node fails. */
   readonly #waiting: (() => void)[] = [];
   #revocations = new RevocationMarks([]);
   /**
@@ -139,7 +142,7 @@ export class RevocationView implements Disposable {
     return this.#confirmedAt === undefined ? undefined : now() - this.#confirmedAt;
   }
 
-  /** The view contains everything up to this position. */
+  /** The log position up to which the view has received all revocations. */
   get position(): bigint {
     return this.#position;
   }
@@ -208,9 +211,9 @@ export class RevocationView implements Disposable {
 
     const { horizonUnixMs, horizonPosition, formedUnixMs } = this.#lastHeartbeatResponse;
     const hasPosition = !isMissing(position);
-    // The horizon is the start of the retained revocation history. A token's position is also
-    // unusable if the token was issued before this cluster was formed, because the position then
-    // refers to another cluster's log.
+    // Check whether the token was issued before the horizon, which is the start of the retained
+    // revocation history. Also check whether it was issued before this cluster was formed: its
+    // position would then refer to another cluster's log.
     const predatesHistory = isMissing(issuedAt)
       ? hasPosition && position < horizonPosition
       : issuedAt.getTime() < horizonUnixMs || (hasPosition && issuedAt.getTime() < formedUnixMs);

@@ -1,15 +1,15 @@
 /**
- * Watches revocations: on one node after the other, without a gap, a repetition or a change of order.
+ * Streams revocations in order, without gaps or duplicates, and fails over between nodes.
  *
  * ```text
  *  snapshot ─▶ watch from its cursor ─▶ events …, echoes … ─▶ (broken, silent) ─▶ another node,
  *                   ▲───────────────────── from the cursor that was received last ────────────┘
  * ```
  *
- * An echo is a node's response to a heartbeat probe.
- * It proves that the node had applied everything that was committed when its probe was sent. A watcher's
- * staleness is its own monotonic time since then: a node that is cut off, or a process that
- * was paused, can't look fresh.
+ * An echo is a node's response to a heartbeat probe. It proves that the node had applied everything
+ * that was committed when its probe was sent. A watcher's staleness is the time since it sent that
+ * probe, on its own monotonic clock. So neither a partitioned node nor a paused process can appear
+ * up to date.
  */
 
 import { Readable } from "node:stream";
@@ -48,7 +48,7 @@ const FATAL_REASONS = ["TENANT_UNKNOWN", "INVALID_REQUEST", "UNAUTHENTICATED", "
 
 /** An update that a watcher receives. */
 export type WatchUpdate =
-  /** A snapshot of everything in force, which replaces all that was received before. */
+  /** A snapshot of all current revocations, which replaces all updates received before it. */
   | {
       readonly kind: "snapshot";
       readonly events: readonly RevocationEvent[];
@@ -81,8 +81,8 @@ export interface WatcherOptions {
 }
 
 /**
- * Yields every revocation once, in order, until the signal is aborted. It never gives up: while no
- * node can be watched, it tries one after the other.
+ * Yields every revocation once, in order, until the signal is aborted. If no node is available, the
+ * watcher keeps trying the nodes in turn.
  *
  * @throws JetonError if there is no such tenant, or the cluster rejects the request or the client.
  */
@@ -125,7 +125,8 @@ export async function* watchRevocations(
       }
 
       const { reason: reportedReason = "", retryAfterMs = 0 } = failureIn(error) ?? {};
-      // For a watch, `NOT_FOUND` can only refer to the tenant.
+      // The only thing that a watch can fail to find is its tenant, so report `NOT_FOUND` as
+      // `TENANT_UNKNOWN`.
       const reason = reportedReason === "NOT_FOUND" ? "TENANT_UNKNOWN" : reportedReason;
       if (FATAL_REASONS.includes(reason) && connection?.usesOutdatedKey(router.settings) !== true) {
         throw new JetonError(reason, describeError(error));
@@ -215,7 +216,8 @@ async function* updatesOf(
 
   const timer = setInterval(() => {
     sendHeartbeat();
-    // After a stall of the event loop, timers fire before pending I/O. Process the I/O first.
+    // After a stall of the event loop, this timer may fire although data from the node is waiting
+    // to be read. Let Node.js read that data before deciding on a timeout.
     setImmediate(() => {
       if (now() > receivedAt + silenceMaxMs) {
         clearInterval(timer);

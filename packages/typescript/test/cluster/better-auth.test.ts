@@ -54,7 +54,7 @@ test("a value is readable until it is deleted, replaced or expired", async () =>
   assert.equal(await server(1).get("nothing"), null);
 });
 
-test("a slow request doesn't bring back a session that was signed out", async () => {
+test("a write that arrives after a sign-out doesn't restore the session", async () => {
   const token = "s".repeat(32);
   await server(0).set(token, "signed in", 60);
   await server(1).delete(token);

@@ -68,7 +68,7 @@ test("a lock has one holder, its queue is served in order, and fences grow", asy
   assert.equal(accepted(await one.locks.get("l")).held, undefined);
 });
 
-test("a waiter gets a full lease even after waiting longer than the TTL", async () => {
+test("a caller that waits for a lock for longer than the TTL still gets a valid lease", async () => {
   const [one, two] = await tenants("long-waits");
   const first = await expectLease(one.locks.acquire("l", { ttlMs: 400 }));
   const waiting = expectLease(two.locks.acquire("l", { ttlMs: 400, waitMs: 30_000 }));

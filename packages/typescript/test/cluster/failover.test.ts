@@ -7,7 +7,7 @@ import { accepted, Client } from "../../src/index.js";
 import { Cluster } from "../support/nodes.js";
 import { until } from "../support/until.js";
 
-test("refresh chains survive leader failures", async () => {
+test("repeated rotations of many families keep succeeding while leaders are killed", async () => {
   const cluster = await Cluster.start();
   try {
     const name = await cluster.tenant("chains");
@@ -17,7 +17,8 @@ test("refresh chains survive leader failures", async () => {
 
     const chains = Array.from({ length: 30 }, async (_, chain) => {
       const { tokens, families } = (clients[chain % 3] ?? assert.fail()).tenant(name);
-      // Without grace, a retry that counted as a second use would revoke the family.
+      // Use no grace period. If the cluster wrongly treated a retry as a second use of the token,
+      // it would then revoke the family, and the test would fail.
       const family = { subject: `user ${String(chain)}`, client: "web", graceMs: 0 };
       let { token, familyId } = accepted(await tokens.issue(family));
       let length = 0n;

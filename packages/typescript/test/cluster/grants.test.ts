@@ -63,7 +63,7 @@ test("revoking a parent family revokes the family from its token exchange", asyn
   assert.equal((await tokens.refresh(agent.token, { client: "agent" })).outcome, "refused");
 });
 
-test("records support partial updates, newest-by-index reads and keepValue", async () => {
+test("a record can be partly updated, found by index key, and consumed with keepValue", async () => {
   const { records } = tenant;
   const key = randomUUID();
   const user = randomUUID();
@@ -109,7 +109,7 @@ test("a session stores its sign-in details and clients", async () => {
   assert.deepEqual(accepted(await sessions.end(session)).clients, ["web"]);
 });
 
-test("a login that is repeated as the same request returns the same token and evicts no family", async () => {
+test("a login retried with its request id gets the same token and evicts no family", async () => {
   const cap = { max: 2, of: "subject", beyond: "evict oldest" } as const;
   const family = { subject: randomUUID(), client: "web", cap };
   const earlier = accepted(await tenant.tokens.issue(family));

@@ -36,7 +36,7 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-test("a payload is replaced as a whole, visible to all replicas, and removable", async () => {
+test("replacing or destroying a stored payload takes effect on all replicas", async () => {
   const id = randomUUID();
   await one("Grant").upsert(id, { jti: id, a: 1, list: ["ü", null] }, 60);
   assert.deepEqual(await two("Grant").find(id), { jti: id, a: 1, list: ["ü", null] });
@@ -100,7 +100,7 @@ test("one caller consumes a code, and the others get an OAuth error", async () =
   await assert.rejects(one("AuthorizationCode").upsert(id, {}, 60), ProtocolError);
 });
 
-test("a proof is accepted only once", async () => {
+test("only one of many concurrent writes of the same ReplayDetection id succeeds", async () => {
   const id = randomUUID();
   assert.equal(await one("ReplayDetection").find(id), undefined);
   const tries = Array.from({ length: 64 }, async (_, n) => {
@@ -222,7 +222,7 @@ test("data stays readable during a secret rotation, and a wrong secret is report
   assert.equal(await newSecretFirst("AccessToken").find("a"), undefined);
 
   assert.deepEqual(await after("Session").find(session), { uid: "u", n: 5 });
-  // Clients don't expire, so reading a client reseals it with the new secret.
+  // An OAuth client's registration never expires, so reading it re-encrypts it with the new secret.
   assert.deepEqual(await newSecretFirst("Client").find("web"), { client_id: "web" });
   assert.deepEqual(await after("Client").find("web"), { client_id: "web" });
   assert.equal(await after("Client").find("unused"), undefined);
@@ -240,7 +240,7 @@ test("data stays readable during a secret rotation, and a wrong secret is report
   await assert.rejects(withUnknownTenant("Session").find(session), { reason: "TENANT_UNKNOWN" });
 });
 
-test("a client in use survives a secret rotation, even with an idle timeout", async () => {
+test("reading an OAuth client with an idle timeout re-encrypts it with the new secret", async () => {
   const old = randomBytes(32);
   const fresh = randomBytes(32);
   const [before, newSecretFirst, after] = [[old], [fresh, old], [fresh]].map((secrets) =>
@@ -251,7 +251,7 @@ test("a client in use survives a secret rotation, even with an idle timeout", as
   assert.deepEqual(await after?.("Client").find("web"), { client_id: "web" });
 });
 
-test("users of the previous storage stay signed in", async () => {
+test("users stay signed in while their data migrates from the previous storage", async () => {
   const stored = new Map<string, Payload>();
   const previous = (model: string): PreviousAdapter => ({
     find: (id) => Promise.resolve(stored.get(`${model} ${id}`)),

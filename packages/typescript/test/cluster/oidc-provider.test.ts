@@ -211,7 +211,8 @@ test("provider flows succeed while nodes are killed in turn", async (t) => {
     await browser.open(`${providers.issuer}/session/end/confirm`, undefined, form);
     assert(!(await isActive(online["access_token"])));
 
-    // Offline access must outlast the user's session.
+    // A refresh token with the scope `offline_access` must stay valid after the user's session has
+    // ended.
     assert.equal(outcomeOf(await refresh(body["refresh_token"])), "tokens");
     const silent = await browser.open(
       authorization(providers.issuer, { scope: "openid", prompt: "none" }).url,

@@ -24,8 +24,9 @@ let provider: Provider;
 let issuer: string;
 let roundTrips: RoundTripCounter;
 /**
- * The adapter of another provider process. It runs without `refreshGrace`, so the grants that it
- * stores can't be prefetched by their token. Release 0.2.0 stored grants in the same way.
+ * An adapter that simulates a second provider process. It runs without `refreshGrace`, so the
+ * grants that it stores can't be prefetched by their token. Release 0.2.0 stored grants in the same
+ * way.
  */
 let other: ReturnType<typeof jetonAdapter>;
 let grantId: string;
@@ -118,7 +119,7 @@ test("a login takes 8 round trips, a code exchange 3, and a refresh 2", async ()
   assert(await isActive(third));
 });
 
-test("a grant that another replica has rewritten needs an extra round trip only the first time", async () => {
+test("after another replica rewrites a grant, only one refresh needs an extra round trip", async () => {
   const first = await redeem(await codeFrom(issuer));
   const grant = await other("Grant").find(grantId);
   await other("Grant").upsert(grantId, { ...grant, openid: { scope: "offline_access" } }, 60);
@@ -128,7 +129,7 @@ test("a grant that another replica has rewritten needs an extra round trip only 
   assert.deepEqual([second.body["scope"], third.body["scope"]], Array(2).fill("offline_access"));
 });
 
-test("an ended grant is not prefetched", async () => {
+test("a refresh fails with invalid_grant after another replica destroys the grant", async () => {
   const first = await redeem(await codeFrom(issuer));
   await other("Grant").destroy(grantId);
   assert.equal(outcomeOf(await refresh(first)), "400 invalid_grant");
@@ -157,7 +158,7 @@ for (const [name, end] of Object.entries(LOGIN_ENDING_ACTIONS)) {
   });
 }
 
-test("a failed pipelined write causes a server error, and ends no login", async () => {
+test("a failed background write causes a server error, and the refresh can be retried", async () => {
   const errors: unknown[] = [];
   provider.on("server_error", (_, error) => errors.push(error));
   const outage = (): Promise<never> => Promise.reject(new Error("the cluster is unreachable"));
@@ -168,7 +169,7 @@ test("a failed pipelined write causes a server error, and ends no login", async 
     assert.equal(outcomeOf(await refresh(first, more)), "tokens");
   }
 
-  // The ninth call of a login stores its code.
+  // Fail the login's ninth storage call, which stores the authorization code.
   void roundTrips.before(8, outage);
   const responses: ServerResponse[] = [];
   server.on("request", (_, response) => responses.push(response));
@@ -177,7 +178,7 @@ test("a failed pipelined write causes a server error, and ends no login", async 
   assert.equal(errors.length, 3);
 });
 
-test("with JWTs as access tokens, the response still waits for the exchange", async () => {
+test("a refresh that issues a JWT access token responds only once the rotation is stored", async () => {
   const first = await logInWithJwts();
   const both = await Promise.all([0, 1].map(() => refresh(first, { resource: API })));
   assert.equal(new Set(both.map(({ body }) => body["refresh_token"])).size, 1);

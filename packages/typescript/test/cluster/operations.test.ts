@@ -118,7 +118,7 @@ test("a malformed token is refused like a forged token", async () => {
   assert.equal((await tokens.revoke(text, "web")).outcome, "revoked");
 });
 
-test("calls for one token within one process share one request", async () => {
+test("concurrent refreshes of the same token in one process share one request", async () => {
   const { tokens, families } = await tenant("sharing");
   const { token, familyId } = accepted(
     await tokens.issue({ subject: "alice", client: "web", graceMs: 0 }),
@@ -132,12 +132,12 @@ test("calls for one token within one process share one request", async () => {
 
   const texts = new Set(answers.map((response) => "token" in response && response.token.expose()));
   assert.equal(texts.size, 1);
-  // Identical objects prove that the calls shared one response.
+  // All calls returned the very same token object, which proves that they shared one request.
   assert.equal(new Set(answers.map((response) => "token" in response && response.token)).size, 1);
   assert.equal(accepted(await families.get(familyId)).family.generation, 1n);
 });
 
-test("a lone surrogate is rejected in names, but accepted in a logout reason", async () => {
+test("a lone UTF-16 surrogate is rejected in a subject, but accepted in a logout reason", async () => {
   const acme = await tenant("halves");
   const half = "bob\ud83d";
   const other = "bob\ufffd";
@@ -176,7 +176,7 @@ test("a lone surrogate is rejected in keys and opaque tokens", async () => {
   assert.equal((await acme.tokens.validate(other)).outcome, "active");
 });
 
-test("getters are read in attributes, preconditions and suspensions", async () => {
+test("attributes, preconditions and suspension targets may be objects with getters", async () => {
   const acme = (await tenant("getters")).strict();
   class User {
     readonly #name = "bob";
@@ -250,7 +250,7 @@ test("a malformed token stops its transaction", async () => {
   assert.throws(() => accepted(done), { name: "RefusedError" });
 });
 
-test("an unserializable response field doesn't lose the refresh token", async () => {
+test("the vault saves a refresh token even if another field can't be serialized as JSON", async () => {
   const vault = (await tenant("odd")).vault({ secret: Buffer.alloc(16) });
   const odd = { accessToken: "a1", refreshToken: "r1", rest: { id: 1n, scope: "all" } };
   const not = await vault.get("host", () => Promise.resolve(odd));
@@ -280,7 +280,7 @@ test("a suspended vault entry is not replaced, and is still revoked with its use
   await assert.rejects(again, { reason: "REFRESH_FAILED" });
 });
 
-test("opaque tokens rotate, are replayed, and adopted", async () => {
+test("a second refresh of an opaque token gets the first successor, unless adopt is set", async () => {
   const { tokens } = await tenant("opaque");
   const first = newOpaqueToken();
   const second = newOpaqueToken();
@@ -390,8 +390,8 @@ test("records are put, found, changed, consumed and deleted", async () => {
   assert(gone.outcome === "refused" && gone.refusal.code === "NOT_FOUND");
   assert.equal(accepted(await records.delete("consent", "alice/web")).existed, false);
 
-  // Ann and then Ben create a record with the same key. Ann's creation position must not delete
-  // Ben's record.
+  // Ann creates a record, and Ben later creates one with the same key. A deletion that is
+  // conditional on Ann's creation position must not delete Ben's record.
   const annsPosition = accepted(await records.put({ ...record, when: "absent" })).position;
   accepted(await records.delete("consent", "alice/web", { created: annsPosition }));
   const bensPosition = accepted(await records.put({ ...record, when: "absent" })).position;
@@ -419,7 +419,7 @@ test("records are put, found, changed, consumed and deleted", async () => {
   assert.deepEqual([collected.count, collected.more], [0, false]);
 });
 
-test("a sealed value opens with any key of its record", async () => {
+test("a record value encrypted for several keys can be decrypted with each of them", async () => {
   const { records } = await tenant("sealing");
   const pepper = new Pepper(randomBytes(32));
   const key = pepper.digest("WDJB-MJHT");

@@ -38,7 +38,7 @@ test("responses that arrive during an event loop stall are accepted", async () =
     assert.equal((await call).outcome, "found");
   }
 
-  // The stall still counts towards the view's staleness.
+  // The time for which the event loop is blocked counts towards the view's staleness.
   blockEventLoop(3_100);
   assert.equal(view.check({ subject: "alice", client: "web" }).verdict, "stale");
   await view.fresh();

@@ -48,7 +48,8 @@ before(async () => {
     await promisify(execFile)(binary(), ["pki", ...args], { cwd: dir });
   await pki("authority");
 
-  // All three nodes share one certificate. Peer TLS needs distinct certificates, so it is off.
+  // All three nodes share one certificate. TLS between nodes needs a distinct certificate for each
+  // node, so this test enables TLS only for clients.
   await pki("node", "node.example.com", "127.0.0.1", "--to", "node");
   await pki("client", "admin.example.com", "--to", "admin");
   await pki("client", "web.example.com", "--to", "web");
@@ -113,7 +114,7 @@ test("a registered client certificate authenticates calls and streams", async ()
   await assertCallsAndStreamsWork(await client({ tls }));
 });
 
-test("an unknown client, or one without the role, gets the reason", async () => {
+test("bad credentials get UNAUTHENTICATED, and a missing role gets PERMISSION_DENIED", async () => {
   const tls = { caFile: files("admin").caFile };
   const own = { tls, apiKeyFile: join(dir, "web.key") };
   await assert.rejects(client({ tls }), { reason: "UNAUTHENTICATED" });

@@ -76,7 +76,7 @@ test("every revocation arrives once and in order across a node failure", async (
   await assert.rejects(client.tenant("nobody").watch().next(), { reason: "TENANT_UNKNOWN" });
 });
 
-test("resuming from within a snapshot restarts the snapshot", async () => {
+test("a watch resumed from the middle of a snapshot receives a whole snapshot again", async () => {
   const watching = await tenant("snapshots");
   for await (const { snapshot, changes } of watching.watch({ from: "snapshot" })) {
     assert.deepEqual([snapshot, changes], ["first", []], "nothing is revoked yet");
@@ -163,7 +163,8 @@ test("a view returns the same verdicts as the cluster", async () => {
   active[3] = "active";
   await agree(resumed.position, active);
 
-  // A token with only an issue time is denied if it was issued up to five seconds after the cutoff.
+  // A token with an issue time but no log position is denied even if it was issued up to five
+  // seconds after the cutoff.
   const recent = { subject: "carol", client: "web", issuedAt: new Date() };
   assert.equal(basis(view.check(recent)), "IAT");
   const later = { ...recent, issuedAt: new Date(Date.now() + 10_000) };

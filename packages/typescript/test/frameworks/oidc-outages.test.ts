@@ -106,7 +106,7 @@ test("after a failed refresh, the grace period starts only when a retry delivers
   assert.equal((await refresh(retry)).status, 400);
 });
 
-test("a spent token is refused once its successor was used, even if starting its grace period failed", async (t) => {
+test("token reuse is detected even if the write that starts the grace period is lost", async (t) => {
   const login = await logIn();
   const update = tenant.records.update.bind(tenant.records);
   t.mock.method(tenant.records, "update", (...call: Parameters<typeof update>) =>

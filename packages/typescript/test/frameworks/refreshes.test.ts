@@ -20,7 +20,7 @@ import { until } from "../support/until.js";
 
 const ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 const CONCURRENCY = 64;
-/** Long enough for a failover on a busy machine. */
+/** A grace period that outlasts a leader election, even on a busy machine. */
 const GRACE_MS = 60_000;
 const SHORT_GRACE_MS = 4_000;
 
@@ -272,7 +272,8 @@ test("Fastify skips the route if the client disconnects while a hook responds", 
   let runs = 0;
   let leaves = false;
   app.addHook("onRequest", (_, reply, done) => {
-    // As in Fastify before 5.12.9: awaiting a reply also ends when its connection closes.
+    // Simulate Fastify before 5.12.9, in which `await reply` also resolves when the connection
+    // closes.
     reply.then = (fulfilled) =>
       void finished(reply.raw, () => void Promise.resolve().then(fulfilled));
     done();

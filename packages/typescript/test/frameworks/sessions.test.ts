@@ -268,7 +268,7 @@ for (const [name, end] of Object.entries(TENANT_WIDE_REVOCATIONS)) {
   });
 }
 
-test("better-auth: a new process logs users out during a suspension", async () => {
+test("better-auth: a process that starts during a suspension can still log users out", async () => {
   const database = memoryAdapter({ user: [], account: [], session: [], verification: [] });
   const [first, second] = await Promise.all(
     tenants.map(async (tenant) => {
@@ -462,7 +462,7 @@ test("Auth.js: a database session migrates to Jeton when it is extended, and can
 test("better-auth: four concurrent sign-ins are all listed and revoked together", async () => {
   const database: MemoryDB = { user: [], account: [], session: [], verification: [] };
   const baseURL = "http://127.0.0.1:3000";
-  // Password hashing would serialize the sign-ins.
+  // Skip real password hashing, which would make the sign-ins run one after another.
   const password = {
     hash: (password: string) => Promise.resolve(password),
     verify: ({ hash, password }: { hash: string; password: string }) =>
@@ -508,7 +508,7 @@ test("better-auth: four concurrent sign-ins are all listed and revoked together"
   }
 });
 
-test("values in use survive a secret rotation", async () => {
+test("values read during a secret rotation stay readable after the old secret is removed", async () => {
   const fresh = randomBytes(32);
   const secrets = [[SECRET], [fresh, SECRET], [fresh]];
   const stores = secrets.map((secret) => new JetonStore(tenant(0), { secret, kind: "replaced" }));
@@ -544,7 +544,7 @@ test("values in use survive a secret rotation", async () => {
   assert.match((await storages[2]?.get("active-sessions-alice")) ?? "", /one.*two/u);
 });
 
-test("a value is found while it moves back and forth between two secrets", async () => {
+test("a value stays readable while two processes re-encrypt it with different secrets", async () => {
   const fresh = randomBytes(32);
   const at = (node: number, secrets: (string | Buffer)[]): SealedRecords =>
     new SealedRecords(tenant(node), "moving", new StorageSecrets(tenant(node), "moving", secrets));
@@ -563,7 +563,7 @@ test("a value is found while it moves back and forth between two secrets", async
 });
 
 test(
-  "a lookup with two secrets terminates for every state of the record",
+  "a lookup with two storage secrets never loops forever, whatever the record's state",
   { timeout: 120_000 },
   async () => {
     const acme = tenant(0);
@@ -587,7 +587,7 @@ test(
   },
 );
 
-test("a lookup fails if its value moves to another secret during every attempt", async (t) => {
+test("a lookup fails with OVERLOADED if the value is re-encrypted during every attempt", async (t) => {
   const acme = (await cluster.client(LONG_TIMEOUT)).tenant(tenant(0).name).strict();
   const secrets = new StorageSecrets(acme, "restless", [randomBytes(32), SECRET]);
   // After finding nothing, a lookup uses a transaction to confirm that the value is absent. Make
@@ -597,7 +597,7 @@ test("a lookup fails if its value moves to another secret during every attempt",
   await assert.rejects(lookup, { reason: "OVERLOADED", retriable: true });
 });
 
-test("an index key finds the newest value, whichever secret each process stores with", async () => {
+test("a read by index key finds the newest value while processes use different secrets", async () => {
   const fresh = randomBytes(32);
   const [one, other] = [
     [SECRET, fresh],
@@ -646,7 +646,9 @@ class FakePreviousStore {
   readonly id = randomBytes(16).toString("hex");
   readonly session = { cookie: { originalMaxAge: 600_000 }, user: "alice", seen: 0 };
   isThere = true;
-  /** Simulates another process's action during the next read. */
+  /**
+   * An action to run during the next read, which simulates a concurrent change by another process.
+   */
   meanwhile: (() => Promise<unknown>) | undefined;
 
   async read<T>(value: T): Promise<T | undefined> {
@@ -662,7 +664,10 @@ class FakePreviousStore {
   }
 }
 
-/** The actions of a request on a session in the previous store. */
+/**
+ * The operations with which a test request loads and saves a session in the store being
+ * migrated from.
+ */
 interface MigrationActions {
   readonly load: () => Promise<unknown>;
   readonly save: () => Promise<unknown>;

@@ -79,7 +79,7 @@ test("the guard doesn't crash if other middleware responds during the token chec
   });
 });
 
-test("a large clock tolerance doesn't admit expired tokens, or future tokens without a position", async () => {
+test("a large clockToleranceMs admits neither expired tokens nor a future iat without jpos", async () => {
   await withGuardOptions(async (options) => {
     const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
     const keys = { keys: [{ ...publicKey.export({ format: "jwk" }) }] };
@@ -102,7 +102,7 @@ test("a large clock tolerance doesn't admit expired tokens, or future tokens wit
   });
 });
 
-test("an unusable option value is rejected instead of disabling a check", async () => {
+test("the guard rejects an option that is empty, null or 0, instead of skipping a check", async () => {
   await withGuardOptions((options) => {
     for (const name of ["familyClaim", "deviceClaim", "secure", "issuer", "audience"]) {
       for (const value of ["", null, 0]) {
@@ -115,7 +115,7 @@ test("an unusable option value is rejected instead of disabling a check", async 
   });
 });
 
-test("options that are getters are applied", async () => {
+test("the guard applies options that are defined as getters of a class", async () => {
   await withGuardOptions(async ({ tenant, issuer, audience }) => {
     const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
     class Options {

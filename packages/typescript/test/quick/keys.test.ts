@@ -11,7 +11,7 @@ const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256
 const key = publicKey.export({ format: "jwk" }) as Jwk;
 const VALID = { claims: {} };
 
-test("a withdrawn key is rejected after the cache expires, but an outage keeps cached keys", async (t) => {
+test("a withdrawn signing key is accepted only until the key set is successfully refetched", async (t) => {
   const wall = Date.now.bind(Date);
   let minutes = 0;
   t.mock.method(Date, "now", () => wall() + minutes * 60_000);
@@ -54,7 +54,7 @@ test("a key without a kid stays valid while the issuer is unreachable", async (t
   }
 });
 
-test("an issuer may pass its private keys to its own guard", async () => {
+test("tokens can be verified with a key set that contains private keys", async () => {
   const keys = new Keys({ keys: [privateKey.export({ format: "jwk" })] });
   assert.deepEqual(await keys.verify(signed({}, privateKey), {}), VALID);
 });

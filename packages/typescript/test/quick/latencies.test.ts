@@ -40,7 +40,7 @@ async function simulateMeasurements(
   return latencies;
 }
 
-test("the client prefers a near leader, then a near current node, then the nearest node", async (t) => {
+test("among low-latency nodes, the client prefers the leader and then its current node", async (t) => {
   const latencies = await simulateMeasurements(t, { [A]: 10, [B]: 14, [C]: 16 });
   assert.equal(latencies.choose(A, B), B);
   assert.equal(latencies.choose(B, C), B);

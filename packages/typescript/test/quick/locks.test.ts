@@ -18,8 +18,8 @@ const RENEWAL_RESPONSE: Answer = {
 /** Grants a lock after a delay longer than its TTL, and accepts every renewal. */
 async function respondWithDelay({ request }: Operation): Promise<Answer> {
   if (request?.$case !== "acquire") {
-    // Delay the renewal. If the client counted the lease from its original request, the lease would
-    // be reported as lost during this delay.
+    // Delay the renewal. A client that wrongly measured the TTL from its acquire request would
+    // report the lease as lost during this delay.
     await setTimeout(20);
     return RENEWAL_RESPONSE;
   }
@@ -32,7 +32,7 @@ async function respondWithDelay({ request }: Operation): Promise<Answer> {
   };
 }
 
-test("a queued lock is requested once, and its lease counts from the first renewal", async () => {
+test("after waiting for a lock, the client renews the lease before returning it", async () => {
   const fake = await FakeNode.start(respondWithDelay);
   const client = await connect({ endpoints: [fake.address] });
   try {
@@ -76,7 +76,7 @@ test("a lease is lost if the machine is suspended for longer than the TTL", asyn
   }
 });
 
-test("work that outlasts its lease is published, and its tokens reach their caller", async (t) => {
+test("a refresh that finishes after its lease expired still shares and returns its tokens", async (t) => {
   const fake = await FakeNode.start(new FakeVault().answer);
   fake.feed = new FakeFeed();
   const client = await connect({ endpoints: [fake.address] });

@@ -7,7 +7,7 @@ import { consistency } from "../../src/operations/step.js";
 import { NO_BYTES } from "../../src/values.js";
 import { FakeNode } from "../support/fake-node.js";
 
-test("a response without an outcome is malformed", async (t) => {
+test("a response with neither a result nor a refusal is reported as malformed", async (t) => {
   const answers = [{ verdict: { $case: "active", value: false } as const }];
   const node = await FakeNode.start(({ request }) =>
     request?.$case === "checkAccess"

@@ -42,7 +42,7 @@ test("a response is replayed for the same scopes and resources, in any order", (
   assert.deepEqual(repeated({ scope: "read" }, textOf({ client }, response)), response);
 });
 
-test("an invalid grace fails before the token is spent", async (t) => {
+test("refreshOnce rejects an invalid graceMs before it exchanges the refresh token", async (t) => {
   const client = new Client({ endpoints: ["127.0.0.1:1"] });
   const tenant = client.tenant("acme");
   const refresh = t.mock.fn(() => Promise.resolve({ access_token: "a" }));

@@ -6,7 +6,7 @@ import { RevokeWhereResponse } from "../../src/generated/jeton/v1/revocation.js"
 import { Client, connect } from "../../src/index.js";
 import { FakeNode } from "../support/fake-node.js";
 
-test("a revocation counts records and Redis keys", async (t) => {
+test("a revocation reports the numbers of matching records and Redis keys", async (t) => {
   for (const exact of [false, true]) {
     const flags = { exact, othersExact: !exact };
     const value = RevokeWhereResponse.decode(new Uint8Array());
@@ -51,7 +51,7 @@ test("tracking an access token also sends claims that are defined as getters", a
   assert.equal(subject, "alice");
 });
 
-test("a misspelt criterion is an error, even as a getter", async (t) => {
+test("a misspelt revocation criterion is rejected even if it is defined as a getter", async (t) => {
   const client = new Client({ endpoints: ["127.0.0.1:1"] });
   t.after(() => {
     client.close();

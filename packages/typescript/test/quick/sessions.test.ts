@@ -8,7 +8,7 @@ import { connect } from "../../src/index.js";
 import { FakeNode } from "../support/fake-node.js";
 import { FakeVault } from "../support/fake-vault.js";
 
-test("a session with a browser-session cookie gets the default idle timeout", async () => {
+test("a session whose cookie has no expiry gets the default idle timeout", async () => {
   const fake = await FakeNode.start(new FakeVault().answer);
   const client = await connect({ endpoints: [fake.address] });
   try {

@@ -124,7 +124,8 @@ test("calls from one turn of the event loop share one message", async () => {
   await Promise.all(Array.from({ length: 100 }, async (_, n) => await locks.get(String(n))));
   assert.equal(fake.messages.length, 1);
 
-  // Callers that resume together share the next batch, however many microtasks they take.
+  // Callers whose responses arrive together send their next calls in one batch, even if they first
+  // await different numbers of microtasks.
   await Promise.all(
     Array.from({ length: 10 }, async (_, n) => {
       await locks.get(String(n));
@@ -139,7 +140,7 @@ test("calls from one turn of the event loop share one message", async () => {
   assert.equal(fake.pipelines, 1);
 });
 
-test("large operations are split across messages", async () => {
+test("concurrent operations that don't fit in one message are sent in several messages", async () => {
   const fake = await node(() => ({
     $case: "putRecord",
     value: { position: 1n, version: 1n, refusal: undefined },
@@ -156,7 +157,7 @@ test("large operations are split across messages", async () => {
   );
 });
 
-test("a missing name is an error, and never sent as the user undefined", async () => {
+test("a subject that is missing or not a string is rejected instead of being stringified", async () => {
   const fake = await node(() => "silence");
   const { tokens } = (await client([fake])).tenant("acme");
   for (const subject of [undefined, null, { id: 1 }] as unknown as string[]) {
@@ -171,7 +172,7 @@ test("a missing name is an error, and never sent as the user undefined", async (
   assert.equal(fake.messages.length, 0);
 });
 
-test("a criterion that is null revokes nothing", async () => {
+test("a revocation with a null, undefined or empty subject is rejected before it is sent", async () => {
   const fake = await node(() => "silence");
   const { revocations } = (await client([fake])).tenant("acme");
   for (const subject of [undefined, null, ""] as unknown as string[]) {
@@ -221,7 +222,7 @@ test("arguments of the wrong type fail before anything is sent", async () => {
   assert.equal(fake.messages.length, 0);
 });
 
-test("a strict tenant rejects a revocation with faulty criteria, and other tenants send it", async () => {
+test("only a strict tenant rejects suspicious revocation criteria, such as an empty getter", async () => {
   const fake = await node(() => failure({ code: 7, reason: "SENT" }));
   const acme = (await client([fake])).tenant("acme");
   class Where {
@@ -248,7 +249,7 @@ test("a strict tenant rejects a revocation with faulty criteria, and other tenan
   assert.equal(fake.operations.length, calls.length);
 });
 
-test("a revocation sends the reason from its options, and drops an expiry in the wrong unit", async () => {
+test("a revocation request includes options.reason, and omits an expiry before 2001", async () => {
   const fake = await node(() => failure({ code: 7, reason: "SENT" }));
   const acme = (await client([fake])).tenant("acme").strict();
   await expectError(acme.revocations.revoke({ where: { subject: "alice" } }, { reason: "why" }));
@@ -266,7 +267,7 @@ test("a revocation sends the reason from its options, and drops an expiry in the
   assert.deepEqual(sent, ["why", undefined, 978_307_200_000n]);
 });
 
-test("a value that is neither a string nor bytes is reported with its field", async () => {
+test("a record value that is neither a string nor bytes gets an error that names the field", async () => {
   const fake = await node(() => "silence");
   const { records } = (await client([fake])).tenant("acme");
   for (const value of [{ a: 1 }, 5, [1, 2], new ArrayBuffer(2)] as unknown as string[]) {
@@ -336,14 +337,14 @@ test("the client fails over after a call times out", async (t) => {
   assert.equal(silent.operations.length, 1);
 });
 
-test("a connection closes if it goes silent after a response while a ping is pending", async (t) => {
+test("an unanswered ping still times out if one response arrives after the ping was sent", async (t) => {
   startAtFirstEndpoint(t);
   const keepAliveMs = 400;
   const first = await node(async (_, { operations }) => {
     if (operations.length > 1) {
       return "silence";
     }
-    // The reply to the connection's first ping is lost, but this response arrives.
+    // Drop the node's reply to the first keep-alive ping, but let this call's response through.
     relay.holds = true;
     await setTimeout(keepAliveMs * 1.5);
     relay.holds = false;
@@ -405,7 +406,7 @@ test("a refresh that was aborted before it began exchanges no token", async () =
   assert.equal(silent.operations.length, 0);
 });
 
-test("many calls and views on one signal cause no listener leak warning", async (t) => {
+test("sharing an AbortSignal among many calls and views causes no listener leak warning", async (t) => {
   const warnings: Error[] = [];
   const warned = (warning: Error): number => warnings.push(warning);
   process.on("warning", warned);
@@ -436,7 +437,7 @@ test("the cluster's retry delay is honoured", async () => {
   assert(second - first >= 119, `it came back after ${String(second - first)} ms`);
 });
 
-test("a retry delay beyond the deadline fails the call immediately", async () => {
+test("a call fails at once if the node asks it to retry only after the call's deadline", async () => {
   const busy = await node(() =>
     failure({ code: 8, reason: "RATE_LIMITED", retryAfterMs: 60_000n, notExecuted: true }),
   );
@@ -479,7 +480,7 @@ function follower(leader: () => string): (operation: Operation) => Answer {
     });
 }
 
-test("a leader redirect is followed immediately if the node's status confirms the address", async () => {
+test("a redirect to the leader is followed without delay if the address is a known member", async () => {
   const leader = await node(() => done);
   const first = await node(follower(() => leader.address));
   first.members = [leader.address];
@@ -490,7 +491,7 @@ test("a leader redirect is followed immediately if the node's status confirms th
   assert.equal(leader.operations.length, 1);
 });
 
-test("an unreachable leader address is skipped in favour of another node", async (t) => {
+test("a call that is redirected to an unreachable leader is retried on another node", async (t) => {
   startAtFirstEndpoint(t);
   const gone = await FakeNode.start(() => done);
   const { address } = gone;
@@ -510,7 +511,7 @@ test("an unreachable leader address is skipped in favour of another node", async
   assert.equal(first.operations.length, 1, "the others went where it was answered");
 });
 
-test("a redirect to an unconfirmed address is ignored", async () => {
+test("a redirect to an address that is not in the member list is ignored", async () => {
   const stranger = await node(() => done);
   const first = await node(follower(() => stranger.address));
   const { families } = (await client([first])).tenant("acme");
@@ -616,7 +617,7 @@ test("calls on a closed client fail with CLOSED", async () => {
   assert.equal((await expectError(families.revoke(FAMILY))).reason, "CLOSED");
 });
 
-test("a closed client leaves no connection behind, also to addresses that it has forgotten", async (t) => {
+test("closing a client also closes its connections to nodes that are no longer members", async (t) => {
   startAtFirstEndpoint(t);
   const third = await node(() => done);
   const second = await node((operation) =>
@@ -641,7 +642,7 @@ test("a closed client leaves no connection behind, also to addresses that it has
   await until("all are left", () => [first, second, third].every((node) => !node.isUsed), 2_000);
 });
 
-test("delayed responses reach their callers", async () => {
+test("each of many concurrent calls receives its own response", async () => {
   // The node returns each lock's numeric name as the number of waiters, so that each caller can
   // recognize its own response.
   const fake = await node(({ request }) => {

@@ -164,7 +164,7 @@ test("a token's expiry may be a number, a string or missing", async () => {
   });
 });
 
-test("a token without an expiry is read again after a minute", async (t) => {
+test("the vault caches a token without an expiry for a minute, and then rereads it", async (t) => {
   await setUpSharedVault(async (store, vault) => {
     const one = vault();
     const two = vault();
@@ -237,7 +237,7 @@ test("unsaved tokens are saved before the next refresh", async () => {
   });
 });
 
-test("put applies one timeout to all its waits", async (t) => {
+test("the timeout of Vault.put covers both acquiring the lock and writing the entry", async (t) => {
   await setUpSharedVault(async (store, vault) => {
     store.beforePut = (): Answer => "silence";
     const began = performance.now();

@@ -149,7 +149,7 @@ test("native tokens are parsed and serialized", () => {
   }
 });
 
-test("malformed tokens are classified by their fault", () => {
+test("parsing a malformed token returns the reason that the conformance vectors specify", () => {
   for (const { wrong, what, text } of tokens.malformed) {
     assert.equal(RefreshToken.parse(text), wrong, what);
   }
@@ -215,7 +215,7 @@ function assertSealVectors<V extends SealVector>(
   }
 }
 
-test("successors of native tokens are sealed byte for byte", () => {
+test("encrypted successors of native tokens match the conformance vectors", () => {
   assertSealVectors(
     seals.native,
     ({ tenant, family_id, generation, client, presented_secret }) => {
@@ -227,7 +227,7 @@ test("successors of native tokens are sealed byte for byte", () => {
   );
 });
 
-test("successors of opaque tokens are sealed byte for byte", () => {
+test("encrypted successors of opaque tokens match the conformance vectors", () => {
   assertSealVectors(
     seals.opaque,
     ({ tenant, client, presented }) => {
@@ -239,7 +239,7 @@ test("successors of opaque tokens are sealed byte for byte", () => {
   );
 });
 
-test("results of single flights are sealed byte for byte", () => {
+test("encrypted results of singleFlight match the conformance vectors", () => {
   assertSealVectors(
     seals.flight,
     ({ tenant, lock, fence, secret }) =>
@@ -248,7 +248,7 @@ test("results of single flights are sealed byte for byte", () => {
   );
 });
 
-test("values of records are sealed byte for byte", () => {
+test("encrypted record values match the conformance vectors", () => {
   const { vectors, must_not_open } = seals.record;
   const opener = ({ text = "", pepper, bytes: raw }: (typeof vectors)[0]["openers"][0]): Opener => {
     if (pepper !== undefined) {

@@ -112,7 +112,7 @@ test("a view doesn't accept a token that predates its revocation history", async
   });
 });
 
-test("claims that are getters or inherited are checked like others", async () => {
+test("invalid claims are rejected even if they are inherited or defined as getters", async () => {
   await setUpFakeFeed(async (_, view, acme) => {
     const open = view();
     await open.fresh();
@@ -148,7 +148,7 @@ for (const [description, response] of Object.entries(UNREADABLE_MESSAGES)) {
   });
 }
 
-test("a watch doesn't treat an unknown root as the whole tenant, and marks incomplete snapshots", async () => {
+test("a watch reports an unknown root type as unrecognized, and flags partial snapshots", async () => {
   await setUpFakeFeed(async (feed, _, acme) => {
     feed.inForce = [UNKNOWN_ROOT];
     feed.secondSnapshotChanges = [SESSION_ENDED_CHANGE];
@@ -173,7 +173,7 @@ test("a token with a null position is checked by its issue time", async () => {
   });
 });
 
-test("a claim with half a surrogate pair is refused", async () => {
+test("a view throws INVALID_REQUEST for a claim with a lone UTF-16 surrogate", async () => {
   await setUpFakeFeed(async (_, view) => {
     const open = view();
     await open.fresh();

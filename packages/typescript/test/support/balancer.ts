@@ -7,7 +7,7 @@ import type { AddressInfo } from "node:net";
 /** An HTTP proxy in front of the servers on `ports`. */
 export class Balancer implements AsyncDisposable {
   readonly ports: number[] = [];
-  /** Drops one in this many responses. 0 drops none. */
+  /** The balancer drops every nth response, where n is this value. With 0, it drops no response. */
   dropEveryNth = 0;
   readonly #server: Server;
   #requests = 0;

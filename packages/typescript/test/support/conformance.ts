@@ -4,7 +4,7 @@ import { readFileSync } from "node:fs";
 
 /** Reads one conformance file. */
 export function conformance(file: string): unknown {
-  // From build/test/support to the root of the repository.
+  // The relative path leads from `build/test/support` up to the root of the repository.
   const url = new URL(`../../../../../conformance/${file}`, import.meta.url);
   return JSON.parse(readFileSync(url, "utf8"));
 }

@@ -13,7 +13,7 @@ interface Flight {
   readonly endsAt: number;
 }
 
-/** The records and locks of a fake node. Locks don't end by themselves. */
+/** The records and locks of a fake node. Its leases never expire. */
 export class FakeVault {
   /** Called before a record is stored. It may override the response. */
   beforePut: (() => Answer | undefined) | undefined;

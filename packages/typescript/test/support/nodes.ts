@@ -30,7 +30,7 @@ export type TenantSettings = Readonly<Record<string, string | number | boolean>>
 
 /** Options for tests that need `jeton server`. Such nodes can't be killed or restarted. */
 export interface ServerOptions {
-  /** `Cluster.start` returns before the nodes are ready. */
+  /** Always `false`: with these options, `Cluster.start` doesn't wait until the nodes are ready. */
   readonly waits: false;
   /** Additional flags for every node. */
   readonly args?: readonly string[];

@@ -70,7 +70,7 @@ export interface JsonResponse {
   readonly body: Readonly<Record<string, unknown>>;
 }
 
-/** Sends a form, as clients do. */
+/** Posts a form, as an OAuth client does. */
 export async function post(
   url: string,
   form: Record<string, string>,

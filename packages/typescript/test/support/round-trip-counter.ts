@@ -48,7 +48,8 @@ export class RoundTripCounter {
   /** Runs an action after the given number of calls. If the action fails, the next call fails. */
   async before(calls: number, step: () => Promise<unknown>): Promise<void> {
     await new Promise((done) => {
-      // Run the action outside the async context of the interrupted request.
+      // Bind the action to the test's async context, so that it doesn't run as part of the request
+      // that it interrupts.
       const run = AsyncResource.bind(() => step().finally(done as () => void));
       this.#scheduledAction = { callsLeft: calls, run };
     });

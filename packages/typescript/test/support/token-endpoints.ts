@@ -46,7 +46,7 @@ interface Tokens {
   readonly token_type: string;
 }
 
-/** Identifies a client by its secret and its proven key, in all frameworks. */
+/** The client secrets that the token endpoints of all frameworks accept, by client id. */
 const SECRETS = new Map([
   ["web", "secret of web"],
   ["other", "secret of other"],
