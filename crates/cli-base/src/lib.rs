@@ -1,6 +1,7 @@
 //! Shared support for all `jeton` commands: input, output and long-running work.
 //!
-//! The modules are declared from the lowest layer up. Each may import only from those before it.
+//! The modules are declared from the lowest layer up. A module may import only from the modules
+//! that are declared before it.
 
 // Results, errors and exit codes.
 pub mod output;

@@ -39,7 +39,8 @@ impl Format {
         self.print_next(printout).map(drop)
     }
 
-    /// Prints one result of a stream. Returns `false` if the reader has closed the pipe.
+    /// Prints one result of a command that prints results continuously. Returns `false` if the
+    /// reader of standard output has closed the pipe.
     pub fn print_next(self, printout: &Printout) -> anyhow::Result<bool> {
         write(&self.render_for(printout, Screen::detect(io::stdout()))?)
     }
@@ -72,8 +73,9 @@ pub fn write(text: &str) -> anyhow::Result<bool> {
 pub async fn stdout_closed() {
     let pipe = io::stdout().as_fd().try_clone_to_owned();
     let wait_for_close = async {
-        // The pipe is only polled here, so it need not be non-blocking. The unchecked constructor
-        // leaves it in blocking mode, which the code that prints relies on.
+        // This code only waits for the pipe to close, so the pipe need not be non-blocking. Use the
+        // unchecked constructor, which leaves the pipe in blocking mode, because printing to
+        // standard output relies on that mode.
         let pipe = pipe::Sender::from_owned_fd_unchecked(pipe?)?;
         pipe.ready(Interest::ERROR).await
     };

@@ -1,4 +1,5 @@
-//! The commands that import data from another store. Both access the cluster as ordinary clients.
+//! `jeton token import` and `jeton redis import`, which import data from another store. Both
+//! commands access the cluster as ordinary clients.
 
 pub mod redis;
 pub mod tokens;

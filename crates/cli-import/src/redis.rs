@@ -57,8 +57,9 @@ const PASS_DELAY: Duration = Duration::from_secs(1);
 /// Finishing the page lets the journal record the keys that were just copied.
 const LAST_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the import retries during a cluster outage while it follows Redis. The timeout is long,
-/// because a restarted import would have lost its in-memory state.
+/// How long the import keeps retrying if the cluster becomes unavailable while the import follows
+/// changes in Redis. The timeout is long, because exiting would lose the state of the keys that the
+/// import holds in memory.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 const STOPPED_MESSAGE: &str = "the import has stopped, and Jeton keeps its copies for a new run";
@@ -168,8 +169,9 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
             Journal::load(tenant, db, &source_address, target.clock().await?, outage_timeout)
                 .await?;
 
-        // If the journal lists keys but the target database is empty, the earlier runs were trial
-        // runs whose copies have been removed. Start from scratch.
+        // If the journal lists copied keys but the target database is empty, assume that the
+        // earlier imports were trials, and that their copies were removed on purpose. Clear the
+        // journal, so that every key is copied again.
         if journal.has_unseen_keys() && !target.has_any_key().await? {
             print_stderr(
                 "The database is empty, so what earlier runs have copied is copied again.",
@@ -220,12 +222,14 @@ async fn copy(
     notes.iter().for_each(|note| print_stderr(note));
     print_stderr("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
     while timeout(PASS_DELAY, signals.next()).await.is_err() {
-        // These passes are never interrupted, so their stop flag stays false.
+        // A shutdown signal never interrupts a pass in this loop, so give the pass a stop flag that
+        // stays false.
         let mut counts = copier.run_pass(&AtomicBool::new(false)).await?;
         let has_same_refusals = counts.refused == totals.refused;
         totals.add(&counts);
 
-        // Every pass retries refused keys, so don't print the same refusals again.
+        // Every pass retries the keys that the cluster has refused. Print those refusals only if
+        // they differ from the previous pass.
         if has_same_refusals {
             counts.refused.0.clear();
         }
@@ -236,8 +240,8 @@ async fn copy(
 
     print_stderr("Copying the last changes.");
     copy_all(copier, &mut totals, &mut signals).await?;
-    // Look for vanished keys a second time. Nodes before 0.4.0 hide the keys of a suspended user,
-    // so the first check may have missed some.
+    // Search once more for copies whose keys have vanished from Redis. Nodes before 0.4.0 hide the
+    // keys of a suspended user, so the first search may have missed some copies.
     copier.find_vanished(args.delete_vanished, &mut totals).await?;
     Ok(totals)
 }
@@ -252,7 +256,8 @@ async fn copy_all(
     let is_stopped = AtomicBool::new(false);
     let mut passes = pin!(async {
         totals.add(&copier.run_pass(&is_stopped).await?);
-        // Run one extra pass if expired copies must be recreated.
+        // If the last pass found copies that have expired in the cluster, run one extra pass to
+        // recreate them.
         let mut needs_repeat = copier.has_expired_copies;
         while std::mem::take(&mut needs_repeat) || !copier.was_scan_complete() {
             totals.add(&copier.run_pass(&is_stopped).await?);
@@ -265,7 +270,8 @@ async fn copy_all(
         signal = signals.next() => signal,
     };
 
-    // Let the running pass finish its current page before giving up.
+    // Ask the running copy pass to stop, and give it time to finish its current page of keys before
+    // the import fails.
     is_stopped.store(true, Ordering::Relaxed);
     let _ = timeout(LAST_PAGE_TIMEOUT, passes).await;
     bail!("{signal} came before all keys were copied")

@@ -63,8 +63,8 @@ use transfer::TokenImporter;
 
 /// The record kind under which a tenant stores the digests of completely imported files.
 const IMPORT_RECORD_KIND: &str = "jeton.import";
-/// The lower bound for each request's timeout. It is long, because a request may queue behind
-/// thousands of concurrent ones.
+/// The minimum timeout for each request of the import. It is long, because a request may queue
+/// behind thousands of concurrent requests.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
 const AFTER_HELP: &str = "\
@@ -213,8 +213,8 @@ async fn import(
         ImportOutcome::AlreadyImported
     } else {
         let importer = new_importer(args.dry_run);
-        // Send the revoked and expired rows first. If an earlier import stored their tokens, they
-        // should stop working as soon as possible.
+        // Process the revoked and expired rows first. If an earlier import stored their tokens,
+        // those tokens should be revoked as soon as possible.
         file.send_rows(&parser, &importer, Pass::Ended, &mut report).await?;
         file.send_rows(&parser, &importer, Pass::Active, &mut report).await?;
         if args.dry_run { ImportOutcome::DryRun } else { ImportOutcome::Imported }
@@ -233,13 +233,15 @@ async fn import(
 async fn was_imported(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> anyhow::Result<bool> {
     match tenant.get_record(IMPORT_RECORD_KIND, key, Consistency::Linearizable, timeout).await {
         Ok(_) => Ok(true),
-        // Restoring a backup revokes the record of an import. The file then counts as not imported.
+        // The record that marks the file as imported is missing, or restoring a backup has revoked
+        // it. In both cases the file counts as not imported.
         Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Selects the rows that one pass over the file sends.
+/// Selects which rows of the file are sent to the cluster: the active ones, or the revoked and
+/// expired ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     Active,
@@ -268,8 +270,8 @@ impl ImportArgs {
 }
 
 impl ExportFile<'_> {
-    /// Reads the rows from the start of the file. An item's outer error is fatal, and its inner
-    /// error concerns only that row.
+    /// Returns an iterator over the rows, from the start of the file. Each item is a nested
+    /// `Result`: the outer error aborts the import, and the inner error concerns only that row.
     fn rows(
         &mut self,
     ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<Result<Row, RowError>>>> {
@@ -358,8 +360,8 @@ impl ExportFile<'_> {
             self.args;
         let mut hash = Sha256::new_with_prefix(format!("{client:?} {lifetime:?} {utc} "));
 
-        // Hash the newer flags only if one is given, so that files imported by earlier releases
-        // keep their key.
+        // Earlier releases didn't have these four flags. Hash them only if at least one is given,
+        // so that a file that an earlier release imported is still recognized by its record key.
         if !column.is_empty() || !ignore.is_empty() || issued_at.is_some() || date_order.is_some() {
             hash.update(format!("{column:?} {ignore:?} {issued_at:?} {date_order:?} "));
         }

@@ -106,7 +106,8 @@ pub fn run(args: ChaosArgs, format: Format) -> CommandFuture<'static> {
 }
 
 async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
-    // Trust `--isolated` only if the network namespace has really changed.
+    // `--isolated` names the network namespace in which the command ran before it re-executed
+    // itself. The process is isolated only if its current namespace is a different one.
     let namespace = std::fs::read_link(NETWORK_NAMESPACE_PATH).ok();
     let isolated =
         args.isolated.is_some_and(|former| namespace.is_some_and(|current| current != former));

@@ -28,8 +28,8 @@ use view::{NodeLine, View};
 
 /// Timeout for the three nodes to form a cluster.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the demo may run beyond `--seconds` if some kind of event, such as a theft, has not
-/// happened yet. Slow machines need this.
+/// How long the demo may run beyond `--seconds` while it waits for a kind of event, such as a token
+/// theft, that has not happened yet. Slow machines need the extra time.
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of violations to print.
 const PRINTED_VIOLATIONS_MAX: usize = 20;

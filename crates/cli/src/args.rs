@@ -203,7 +203,7 @@ mod tests {
                 assert_eq!(words.next(), Some("jeton"), "{}: {line}", file.display());
 
                 let mut command = Cli::command();
-                // Building copies the global flags into the subcommands.
+                // `Command::build` copies the global flags into the subcommands.
                 command.build();
                 for word in words {
                     let exists = match word.strip_prefix("--") {

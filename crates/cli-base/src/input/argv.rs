@@ -79,8 +79,9 @@ impl Arguments {
             }
 
             match classify_dashed_word(command, text) {
-                // If `--subject` stands for a positional argument, keep only its value. Leave other
-                // unknown flags for clap to report.
+                // If the command takes its subject as a positional argument, accept `--subject
+                // VALUE` too, by passing on only the value. Leave other unknown flags for clap to
+                // report.
                 DashedWord::MisspelledFlag => match subject_argument(command, text) {
                     Some(subject) => {
                         arguments.has_dashed_positional |= subject.starts_with('-');
@@ -111,7 +112,8 @@ impl Arguments {
                         given => given,
                     };
 
-                    // Record the flag, because profiles are resolved before clap runs.
+                    // Record the flag and its value. The profile is applied before clap parses the
+                    // command line, and must not override the flags that the user has given.
                     let next = words.peek().and_then(|next| next.to_str());
                     let flag_value = value.as_deref().or(next).map(str::to_owned);
                     if name == "output" {
@@ -195,8 +197,8 @@ fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>)
             continue;
         }
 
-        // The next word is the flag's value, unless the flag already has one after `=`. The value
-        // of `--tls` is optional.
+        // The next word is the flag's value, unless the flag is written as `--flag=value`. `--tls`
+        // needs no value, so it takes the next word only if that is `true` or `false`.
         let is_value = |next: &OsString| name != "tls" || next == "true" || next == "false";
         let value = words.next_if(|next| name == flag && is_value(next));
         profile_words.extend([word].into_iter().chain(value));
@@ -262,7 +264,7 @@ fn classify_dashed_word<'c>(command: &'c Command, text: &str) -> DashedWord<'c> 
         return if looks_like_flag { DashedWord::MisspelledFlag } else { DashedWord::Value };
     }
 
-    // A single dash: the first letter may be a short flag.
+    // The word begins with a single dash, so its first letter may be a short flag.
     let mut letters = text.chars();
     let letter = letters.nth(1);
     let rest = letters.as_str();

@@ -1,4 +1,4 @@
-//! Applies optional flags to the builders of the client.
+//! A macro that passes the values of optional flags to the client library's request builders.
 
 /// Applies optional values to the builder `$new`. For each `method = option`, calls
 /// `.method(value)` if the option is `Some(value)`.

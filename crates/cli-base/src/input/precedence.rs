@@ -48,8 +48,8 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
         None => implicit_profile(arguments.value("endpoint"), needs_tenant)?,
     };
 
-    // Drop the profile's values for those settings. If the user has given any credential, drop all
-    // credentials of the profile.
+    // Drop the profile's value for each setting that the user has given explicitly. If the user has
+    // given any credential, drop all credentials of the profile.
     let has_certificate = explicit_flags.contains(&"tls-cert") || profile.contains_key("tls-cert");
     let is_credential = |name: &str| name == API_KEY_FLAG || CERTIFICATE_FLAGS.contains(&name);
     let has_explicit_credential = explicit_flags.iter().any(|name| is_credential(name));
@@ -57,8 +57,8 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
         !(explicit_flags.contains(&name.as_str()) || has_explicit_credential && is_credential(name))
     });
 
-    // `--profile` disables the connection's variables, and `--api-key-file` disables those of the
-    // client certificate.
+    // With `--profile`, ignore the environment variables for connection settings. With
+    // `--api-key-file`, ignore the environment variables for the client certificate.
     if profile_name.is_some() {
         arguments.ignore_flag_variables(PROFILE_FLAGS.into_iter().filter(|name| *name != "tenant"));
     } else if arguments.has_flag(API_KEY_FLAG)
@@ -73,8 +73,9 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
         profile.insert("tls".to_owned(), "true".to_owned());
     }
 
-    // Add the profile's remaining settings as flags. A flag without an environment variable, such
-    // as `--tenant` of `access grant`, has another meaning despite its name, and is skipped.
+    // Add the profile's remaining settings as flags, but only flags that this command can also read
+    // from an environment variable. Any other flag, such as `--tenant` of `access grant`, merely
+    // shares its name with a profile setting, and means something else.
     for (name, value) in
         profile.iter().filter(|setting| find_flag(setting.0).and_then(Arg::get_env).is_some())
     {

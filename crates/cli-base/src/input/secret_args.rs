@@ -49,7 +49,8 @@ pub fn read_file(name: &str) -> anyhow::Result<String> {
 /// `Bearer` prefix.
 pub fn bare_token(text: &str) -> &str {
     let mut bare = text;
-    // The artifacts can be nested in any order, so repeat until nothing changes.
+    // Quotes, whitespace and a `Bearer` prefix can be nested in any order, so keep stripping them
+    // until the text no longer changes.
     loop {
         let mut stripped = bare.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
         for (open, close) in [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('„', '“')]

@@ -33,8 +33,8 @@ pub fn format(duration_ms: u64) -> String {
     format!("{}{unit}", duration_ms / ms)
 }
 
-/// Formats a duration after rounding it down: to seconds below an hour, to minutes below a day, and
-/// to hours from then on. Less than a second is not rounded.
+/// Formats a duration, rounded down. A duration under an hour is rounded to seconds, one under a
+/// day to minutes, and a longer one to hours. A duration under a second is not rounded.
 pub fn format_rounded(duration_ms: u64) -> String {
     let precision_ms = match duration_ms {
         0..1_000 => 1,

@@ -15,7 +15,7 @@ fn is_unsafe(character: char) -> bool {
         '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{feff}' => true,
         // Line separators, direction overrides, and invisible operators.
         '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' => true,
-        // Annotation and tag characters.
+        // Unicode's invisible interlinear annotation characters and tag characters.
         '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}' => true,
         other => other.is_control(),
     }

@@ -1,4 +1,4 @@
-//! Formats numbers for people.
+//! Formats numbers in a human-readable form.
 
 /// Formats a number with commas between thousands.
 pub fn format_number(number: u64) -> String {

@@ -83,8 +83,8 @@ impl Printout {
         Self { headings: headings.to_vec(), ..Self::default() }
     }
 
-    /// Creates a table with one row per item. Each column shows the field whose label starts with
-    /// the column's heading.
+    /// Creates a table with one row per item. Each cell shows one field of its item: the field
+    /// whose label starts with the heading of the cell's column.
     pub fn listing<const N: usize>(
         name: &'static str,
         headings: [&'static str; N],
@@ -133,7 +133,7 @@ impl Printout {
         self.json(name, ms).row(label, or_dash(ms.map(duration::format)))
     }
 
-    /// Adds a JSON-only member.
+    /// Adds a member to the JSON output. It doesn't appear in the table.
     pub fn json(mut self, name: &'static str, value: impl Into<Json>) -> Self {
         self.members.push((name, value.into()));
         self
@@ -145,7 +145,7 @@ impl Printout {
         self
     }
 
-    /// Adds a table-only row.
+    /// Adds a row to the table. It doesn't appear in the JSON output.
     pub fn row(self, label: &str, text: impl Into<String>) -> Self {
         self.rows([(label, text.into())])
     }
@@ -173,8 +173,8 @@ impl Printout {
         self
     }
 
-    /// Sets the legend below the table. It appears only at a terminal, and explains only the
-    /// visible headings and labels.
+    /// Sets the legend, which explains headings and labels below the table. The legend is printed
+    /// only at a terminal, and omits headings and labels that aren't visible.
     pub fn legend(self, legend: &'static [(&'static str, &'static str)]) -> Self {
         Self { legend, ..self }
     }
@@ -204,8 +204,8 @@ impl Printout {
         self.json(name, Json::Array(parts))
     }
 
-    /// Moves the rows, overrides and notes of `other` into this printout. Returns `other`, which
-    /// still has its JSON members.
+    /// Moves the table content of `other` (rows, terminal-only values and notes) into this
+    /// printout. Returns `other`, which still has its JSON members.
     fn take_rows(&mut self, mut other: Self) -> Self {
         self.rows.append(&mut other.rows);
         self.terminal_overrides.append(&mut other.terminal_overrides);
@@ -224,7 +224,7 @@ impl Printout {
         self
     }
 
-    /// Keeps only the JSON members.
+    /// Removes everything that would appear in the table, and keeps only the JSON members.
     pub fn json_only(self) -> Self {
         Self { members: self.members, ..Self::default() }
     }
@@ -257,8 +257,8 @@ impl Printout {
             table::render(&self.headings, &rows, screen)
         };
 
-        // Limit the legend to words that appear in the heading line, or anywhere in a table without
-        // headings.
+        // Print only the legend entries whose word appears in the table's heading line. If the
+        // table has no headings, search the whole table for the word.
         let labels = table.lines().next().filter(|_| !self.headings.is_empty()).unwrap_or(&table);
         let visible_entries =
             self.legend.iter().filter(|entry| screen.columns.is_some() && labels.contains(entry.0));

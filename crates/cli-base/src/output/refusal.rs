@@ -7,8 +7,9 @@ use jeton_wire::refusal::{encode, message};
 
 use crate::output::{Printout, time};
 
-/// Formats the state of a family or a session, which is active if `refusal` is `None`. JSON only
-/// distinguishes `ACTIVE` from `DEAD`; the cause belongs in the separate member `dead`.
+/// Formats the state of a family or a session. A `refusal` of `None` means that it is active. In
+/// JSON the state is only `ACTIVE` or `DEAD`, because a separate JSON member, `dead`, reports the
+/// cause.
 pub fn state(refusal: Option<&Refusal>) -> Printout {
     let label = match refusal {
         None => "ACTIVE",
@@ -68,7 +69,8 @@ pub fn refused(refusal: Refusal) -> Printout {
 /// Returns the machine-readable reason that the API uses for a refusal, such as `REVOKED`.
 pub fn reason(refusal: &Refusal) -> &'static str {
     match refusal {
-        // The API reports these variants as failures, so they have no refusal code.
+        // The API reports the next three variants as failures, so it defines no refusal code from
+        // which to take their names.
         Refusal::RateLimited { .. } => "RATE_LIMITED",
         Refusal::SweepsPending { .. } => "SWEEPS_PENDING",
         Refusal::Invalid { .. } => "INVALID",

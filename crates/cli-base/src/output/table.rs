@@ -62,7 +62,8 @@ fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> V
     let width = |column| cells(column).map(|cell| cell.width()).max().unwrap_or(0);
     let mut visible: Vec<_> = indexes.map(|column| (column, width(column))).collect();
 
-    // Hide columns until the last visible one fits, either as it is or wrapped.
+    // Hide columns one at a time, until the last visible column fits into the remaining width, with
+    // or without wrapping its text.
     while let Some(((last_column, width), earlier_columns)) = visible.split_last_mut() {
         let remaining_width = max_width
             .saturating_sub(earlier_columns.iter().map(|column| column.1 + COLUMN_GAP).sum());
@@ -89,8 +90,8 @@ fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> V
     visible
 }
 
-/// Returns a cell's style. Only states and results are styled, because other cells may contain the
-/// same words by chance.
+/// Returns a cell's style. Only cells that hold a state or a result are coloured, because other
+/// cells may contain a word such as `ACTIVE` by chance.
 fn cell_style(label: &str, cell: &str) -> Style {
     match (label, cell.to_ascii_lowercase().as_str()) {
         ("result", _) => STRONG,

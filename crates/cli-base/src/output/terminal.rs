@@ -90,7 +90,8 @@ pub fn wrap_hanging(line: &str, columns: usize) -> String {
         return line.to_owned();
     }
 
-    // The text begins after the last double space in the left half of the screen.
+    // Split the line into a label and the text to wrap. The label ends at the last double space
+    // that lies in the left half of the screen.
     let text_start = line
         .rmatch_indices("  ")
         .map(|(offset, _)| offset + 2)

@@ -74,7 +74,8 @@ mod tests {
 
     #[tokio::test]
     async fn first_error_cancels_remaining_work() {
-        // Parts after the failing one never finish, so `run_all` returns only if it cancels them.
+        // The work items after the failing item never finish, so `run_all` can return only by
+        // cancelling them.
         let failing = |part| async move {
             ensure!(part != 3, "part {part} failed");
             if part > 3 { std::future::pending().await } else { Ok(part) }

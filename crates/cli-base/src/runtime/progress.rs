@@ -16,7 +16,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval between redraws of a progress bar.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Pass this as the number of parts if only a deadline limits the work.
+/// The number of parts to pass to [`Progress::new`] for work that has no fixed size, and runs until
+/// a deadline.
 pub const UNLIMITED_PARTS: u32 = u32::MAX;
 
 /// Hands out equal-sized parts of a job to several tasks, and counts the completed parts.
@@ -25,17 +26,18 @@ pub struct Progress {
     parts: u32,
     claimed: AtomicU32,
     done: AtomicU32,
-    /// The time after which no more parts are handed out.
+    /// The time after which [`Self::claim_next`] hands out no more work.
     deadline: Option<Instant>,
 }
 
 impl Progress {
-    /// Creates a tracker with no completed parts.
+    /// Creates a progress tracker for `parts` units of work, none of which is completed yet.
     pub fn new(parts: u32, deadline: Option<Instant>) -> Self {
         Self { parts, claimed: AtomicU32::new(0), done: AtomicU32::new(0), deadline }
     }
 
-    /// Claims the next part. Returns `None` if all parts are claimed or the deadline has passed.
+    /// Returns the index of the next unit of work. Returns `None` if all units have been handed
+    /// out, or the deadline has passed.
     pub fn claim_next(&self) -> Option<u32> {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return None;
@@ -44,7 +46,7 @@ impl Progress {
         self.claimed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()
     }
 
-    /// Records that a part is done.
+    /// Records that one unit of the work has been completed.
     pub fn complete_part(&self) {
         self.done.fetch_add(1, Ordering::Relaxed);
     }

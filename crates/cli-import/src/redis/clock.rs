@@ -13,8 +13,8 @@ impl ClusterClock {
         self.0.plus(DurationMs(millis(instant.duration_since(self.1))))
     }
 
-    /// Converts cluster time to a local instant. A time before the clocks were read is clamped to
-    /// the instant of that reading.
+    /// Converts cluster time to a local instant. For a time before this `ClusterClock` was read
+    /// from the cluster, returns the instant of that reading.
     pub fn to_instant(self, time: UnixMs) -> Instant {
         self.1 + Duration::from_millis(time.since(self.0).0)
     }

@@ -38,14 +38,17 @@ use super::target::ClusterTarget;
 use super::write::{encode_value, millis_until, with_adoption, write_commands};
 use jeton_cli_base::runtime::progress::Progress;
 
-/// A key's expiry must move later by more than this before its copy is extended. Expiry times are
-/// measured over the network, so they vary slightly between passes.
+/// The import extends a copy's lifetime only if the key's expiry in Redis has moved later by more
+/// than this duration. Expiry times are measured over the network, so they vary slightly between
+/// passes.
 const EXTEND_TOLERANCE: Duration = Duration::from_millis(100);
-/// A key's expiry must move earlier by more than this before its copy is shortened. The tolerance
-/// is large, because shortening by mistake would undo an app's extension of the copy.
+/// The import shortens a copy's lifetime only if the key's expiry in Redis has moved earlier by
+/// more than this duration. The tolerance is large, because an app may have extended the copy in
+/// the cluster, and shortening it by mistake would undo that.
 const SHORTEN_TOLERANCE: Duration = Duration::from_secs(1);
-/// If a shard had at least this many keys and all vanish between two passes, the import assumes
-/// that Redis was flushed, and not that every user has logged out.
+/// The minimum number of keys for detecting a flush. If a shard had at least this many keys, and
+/// all of them vanish between two passes, the import assumes that Redis was flushed. It doesn't
+/// treat the missing keys as logouts.
 const FLUSHED_KEYS_MIN: usize = 10;
 /// Number of commands per pipeline.
 const BATCH_SIZE: usize = 200;
@@ -53,13 +56,13 @@ const BATCH_SIZE: usize = 200;
 /// The state of a key's copy in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CopyState {
-    /// The key still has to be copied.
+    /// The key has not been copied to the cluster yet.
     Missing,
     Copied,
-    /// The cluster has its own state for the key: the key existed there before the import, or was
-    /// deleted, revoked or given another owner there.
+    /// The key's state in the cluster doesn't come from the import. Either the key existed in the
+    /// cluster before the import, or its copy was deleted, revoked or given another owner.
     Foreign,
-    /// The copy has expired, and must not be recreated.
+    /// The key's copy in the cluster has expired, and the import must not copy the key again.
     Expired,
 }
 
@@ -67,24 +70,27 @@ enum CopyState {
 #[derive(Clone, Copy)]
 struct KnownKey {
     state: CopyState,
-    /// A lower bound on the key's creation time in Redis. It is compared with the user's logouts.
+    /// The earliest time at which the key may have been created in Redis. If the key's user has
+    /// logged out in the cluster since this time, the key is not copied.
     earliest_creation: UnixMs,
-    /// The hash of the value that was last written to the copy.
+    /// The hash of the value that the import last wrote to this key in the cluster.
     value: u64,
-    /// The hash of the user that the last written value names, if any.
+    /// The hash of the user id in the value that the import last wrote, or `None` if that value
+    /// names no user.
     subject_hash: Option<u64>,
     /// When the key expires in Redis.
     expiry: Option<Instant>,
-    /// The expiry that the import last set on the copy.
+    /// The expiry time that the import last set on the key's copy in the cluster.
     copy_expiry: Option<Instant>,
     shard: usize,
     /// The number of the first pass that saw the key.
     first_pass: u64,
     /// The number of the latest pass that saw the key, or 0 if none has yet.
     last_seen_pass: u64,
-    /// Whether the copy is retained although the key has vanished from Redis.
+    /// Whether the import has left the copy in the cluster although the key has vanished from
+    /// Redis.
     is_retained: bool,
-    /// Whether the key has ever existed in the cluster.
+    /// Whether the key has ever existed in the Jeton cluster, as opposed to only in Redis.
     existed_in_cluster: bool,
 }
 
@@ -117,7 +123,8 @@ pub struct Copier<'a> {
     /// The number of consecutive passes in which `SCAN` returned over 10 % fewer keys than `DBSIZE`
     /// reported.
     incomplete_passes: u32,
-    /// Whether the last pass found expired copies that the next pass will recreate.
+    /// Whether the last pass found keys whose copies have expired in the cluster, and that the next
+    /// pass will copy again.
     pub has_expired_copies: bool,
 }
 
@@ -193,8 +200,9 @@ impl<'a> Copier<'a> {
         let (baseline, _) =
             std::mem::replace(&mut self.previous_pass, (counters_before.clone(), now));
         let baseline = if is_first { counters_before } else { baseline };
-        // Delete copies only after a complete scan, because keys that the scan missed would look
-        // like logouts. Otherwise keep the baseline for the next pass.
+        // Delete copies only after a complete scan of Redis, because keys that the scan missed
+        // would look like logouts. After an incomplete scan, keep the earlier Redis statistics, so
+        // that the next pass still detects evictions and flushes since then.
         if self.was_scan_complete() {
             self.propagate_deletions(&baseline, &counters_after, &mut counts).await?;
         } else {
@@ -242,13 +250,15 @@ impl<'a> Copier<'a> {
         self.record_intents(&changes).await?;
         self.write_changes(&changes, counts).await?;
 
-        // Writing a value also sets its expiry, so the written keys need no separate update.
+        // Writing a value also sets its expiry, so skip the separate expiry update for keys whose
+        // values were just written.
         expiry_changes.retain(|(key, _)| !changes.iter().any(|change| change.key.name == key.name));
         self.update_expiries(&expiry_changes, counts).await
     }
 
-    /// Returns whether a key with this user hash may be a session. If the tenant has no
-    /// `redis_subjects` rules, sessions can't be recognised, so every key may be one.
+    /// Returns whether a key may be a session, given the hash of the user that its value names, if
+    /// any. If the tenant has no `redis_subjects` rules, sessions can't be recognised, so this
+    /// returns `true` for every key.
     fn may_be_session(&self, subject: Option<u64>) -> bool {
         subject.is_some() || self.owners.rules.is_empty()
     }
@@ -256,8 +266,9 @@ impl<'a> Copier<'a> {
     /// Deletes the copies of sessions that have changed in Redis while their user is suspended in
     /// the cluster.
     ///
-    /// A suspension hides a copy from all writes except `DEL`. If the copy stayed, its old value
-    /// would reappear when the user is resumed, even if the change was a logout.
+    /// During a suspension, a copy can be deleted with `DEL`, but not updated. If the copy stayed,
+    /// its old value would reappear when the user is resumed, even if the change in Redis was a
+    /// logout.
     async fn drop_hidden_copies(&mut self, page: &Page) -> Result<()> {
         let is_outdated = |key: &&Key| {
             self.known_keys.get(&key.name).filter(|old| old.subject_hash.is_some()).is_some_and(
@@ -329,8 +340,8 @@ impl<'a> Copier<'a> {
             vec!["PEXPIRE".into(), key.name.clone(), ttl, Bytes::from(*condition)]
         };
 
-        // `PEXPIRE` returns 0 both for an unmet condition and for a missing key, so also send
-        // `EXISTS` for each key.
+        // `PEXPIRE` returns 0 both if its `GT` or `LT` condition isn't met and if the key is
+        // missing. Also send `EXISTS` for each key, to tell the two cases apart.
         let commands = expiry_changes
             .iter()
             .map(expire_command)
@@ -370,12 +381,14 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Returns the earliest possible login time for a key that is new or has changed its user.
+    /// Returns the earliest time at which the user may have logged in to the session in a key.
+    /// Applies to a key that is new, or that now names another user.
     fn login_time(&self, old: &KnownKey) -> UnixMs {
         if old.state == CopyState::Missing { old.earliest_creation } else { self.previous_pass.1 }
     }
 
-    /// Removes the changes that would undo a logout or a login in the cluster.
+    /// Removes from `changes` each write that would undo a logout or a login that has happened in
+    /// the cluster.
     async fn drop_conflicting_changes(
         &mut self,
         changes: &mut Vec<Change<'_>>,
@@ -401,18 +414,20 @@ impl<'a> Copier<'a> {
             }
         }
 
-        // A new login conflicts if its user has logged out in the cluster since then.
+        // Don't copy a new session if its user has logged out in the cluster after the session's
+        // earliest possible login time.
         let revoked = login_indexes.into_iter().zip(self.owners.are_logged_out(&logins).await?);
         let mut conflicts: BTreeSet<usize> =
             revoked.filter(|pair| pair.1).map(|pair| pair.0).collect();
         counts.logged_out += conflicts.len() as u64;
 
-        // An update conflicts if an app has given the copy another owner in the cluster.
+        // Don't overwrite a copy that an app has meanwhile assigned to another user in the cluster.
         for (index, reply) in
             update_indexes.into_iter().zip(self.target.pipeline(&owner_queries).await?)
         {
             let Change { key, subject, old, .. } = &changes[index];
-            // The reply holds the key's state and subject. An absent key can't conflict.
+            // The `JETON.OWNER` reply holds the key's state and subject. A key that the cluster
+            // doesn't have can't belong to another user.
             let owner = match owner_fields(&reply)? {
                 [_, _, _, RedisAnswer::Text(subject), ..] => Some(user_hash(&key.name, subject)),
                 [_, RedisAnswer::Text(state), ..] if state == "NO_OWNER" => None,
@@ -430,14 +445,15 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Decides the new state of a key after an update has shown that its copy no longer exists in
-    /// the cluster. `old` is the key's state before this pass.
+    /// Returns the new state of a key whose copy could not be updated because the copy no longer
+    /// exists in the cluster. `old` is the key's state before this pass.
     fn handle_missing_copy(&mut self, old: &KnownKey, counts: &mut PassCounts) -> CopyState {
         let has_expired = old.copy_expiry.is_some_and(|expiry| expiry <= Instant::now());
         if old.state != CopyState::Copied {
             old.state
         } else if !has_expired {
-            // The copy vanished before its expiry, so it was deleted or revoked in the cluster.
+            // The key disappeared from the cluster before its expiry time, so it must have been
+            // deleted or revoked there.
             CopyState::Foreign
         } else if !self.may_be_session(old.subject_hash) {
             self.has_expired_copies = true;
@@ -465,12 +481,14 @@ impl<'a> Copier<'a> {
                     is_update,
                 ));
             }
-            // A change may need several commands. The reply to the last one is its result.
+            // Writing one key may take several commands. The reply to the last command is the
+            // result of the write.
             reply_indexes.push(commands.len() - 1);
         }
         let mut replies = self.target.pipeline(&commands).await?;
 
-        // Retry each refused `SET` with `JETON.ADOPT`, which a suspended user's key needs.
+        // Retry each refused `SET` in a script that calls `JETON.ADOPT` first. Without that call,
+        // the cluster refuses to write the key of a suspended user.
         let mut refused_indexes = Vec::new();
         let mut retries = Vec::new();
         for (change, &reply_index) in changes.iter().zip(&reply_indexes) {
@@ -505,7 +523,8 @@ impl<'a> Copier<'a> {
             let key = change.key;
             let is_new = change.old.state == CopyState::Missing;
             let reply = match reply {
-                // The reply to `EXEC`, whose last element is the result.
+                // A list is the reply to a transaction's `EXEC`. Its last element is the result of
+                // the write.
                 RedisAnswer::List(executed) => executed.last().unwrap_or(&RedisAnswer::NilList),
                 reply => reply,
             };
@@ -515,7 +534,7 @@ impl<'a> Copier<'a> {
                     let state = if is_new { CopyState::Copied } else { change.old.state };
                     self.record_outcome(change, state, true);
                 }
-                // The copy that should be updated no longer exists.
+                // The update had no effect, because the key no longer exists in the cluster.
                 RedisAnswer::Nil if !is_new => {
                     let state = self.handle_missing_copy(&change.old, counts);
                     counts.existing += 1;
@@ -537,8 +556,9 @@ impl<'a> Copier<'a> {
         self.update_expiries(&extensions, counts).await
     }
 
-    /// Deletes the copies of keys that have disappeared from Redis because of a logout. Compares
-    /// the shards' `earlier` and `current` statistics to rule out evictions and flushes.
+    /// Deletes the cluster's copies of keys that a logout has deleted from Redis. To tell logouts
+    /// from evictions and flushes, it compares the `earlier` and `current` statistics of each Redis
+    /// shard.
     async fn propagate_deletions(
         &mut self,
         earlier: &[Counters],
@@ -549,15 +569,16 @@ impl<'a> Copier<'a> {
         let checked_at = Instant::now();
         let has_expired = |key: &KnownKey| key.expiry.is_some_and(|expiry| expiry <= checked_at);
 
-        // Forget keys that have simply expired. Their copies expire by themselves.
+        // Stop tracking keys that are gone from Redis because they have expired. Their copies in
+        // the cluster expire without help from the import.
         for (name, _) in
             self.known_keys.extract_if(|_, key| key.last_seen_pass < pass && has_expired(key))
         {
             self.journal.advance(&name, Stage::Copied, Stage::Deleted);
         }
 
-        // Stop if a shard was emptied. A flush command may have hit another database, so also check
-        // how many keys are gone.
+        // Stop the import if a Redis shard was emptied. Redis counts flushes of all its databases
+        // together, so also check how many keys are gone from the imported database.
         for (shard, (current, earlier)) in current.iter().zip(earlier).enumerate() {
             let keys =
                 || self.known_keys.values().filter(|key| key.shard == shard && !key.is_retained);
@@ -572,7 +593,8 @@ impl<'a> Copier<'a> {
             ensure!(!is_emptied, "Redis was emptied, which is not a logout");
         }
 
-        // Every other missing key is a logout, unless an eviction or a flush may explain it.
+        // Treat each remaining key that has vanished from Redis as a logout, unless Redis may have
+        // evicted or flushed the key.
         let mut deletions = Vec::new();
         self.known_keys.retain(|name, key| {
             if key.last_seen_pass == pass || key.is_retained {
@@ -604,7 +626,8 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Counts the keys seen in the last pass, and how many of them exist in the cluster.
+    /// Counts the Redis keys that the last copy pass has seen, and how many of those keys exist in
+    /// the cluster.
     pub async fn compare(&mut self) -> Result<Comparison> {
         let mut comparison = Comparison { in_redis: 0, in_jeton: 0 };
         let is_current = |key: &KnownKey| {
@@ -645,7 +668,8 @@ fn owner_fields(reply: &RedisAnswer) -> Result<&[RedisAnswer]> {
     }
 }
 
-/// Returns the `PEXPIRE` condition (`LT` or `GT`) for the copy if the key's expiry has changed.
+/// Returns the `PEXPIRE` option with which to update the expiry of a key's copy: `LT` to shorten
+/// it, or `GT` to extend it. Returns `None` if the copy needs no update.
 fn expiry_condition(key: &Key, old: &KnownKey) -> Option<&'static str> {
     let expiry = key.expiry?;
     let copy_expiry = old.copy_expiry?;

@@ -5,8 +5,8 @@
 //! contain only hashes: no names, users or values.
 //!
 //! A new key is journaled before it is copied, so every copy has an entry even after a crash. A
-//! crash can leave up to one page of entries in [`Stage::Intended`]. A crash during compaction
-//! leaves duplicate entries.
+//! crash can leave up to one page of entries in [`KeyImportStage::Intended`]. A crash during
+//! compaction leaves duplicate entries.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -23,8 +23,8 @@ const RECORD_LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 const ENTRIES_PER_RECORD: usize = 2_000;
 /// The number of records to fetch per request when loading the journal.
 const RECORDS_PER_PAGE: u32 = 16;
-/// The slack before compaction: the journal may have twice as many records as its entries need,
-/// plus this number.
+/// The number of extra records that the journal may have before it is compacted. The threshold is
+/// `2 * needed + SPARE_RECORDS`, where `needed` records would hold all current entries.
 const SPARE_RECORDS: usize = 100;
 
 /// The stored form of an entry: eight big-endian `u64`s, in the order in which [`Entry::decode`]
@@ -44,22 +44,23 @@ pub fn hash<W: AsRef<[u8]>>(name: &[u8], parts: &[W]) -> u64 {
 /// The stage that a key's import has reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// The copy was about to be written, and may exist.
+    /// The import was about to copy the key, but has recorded no result. The copy may or may not
+    /// exist in the cluster.
     Intended = 1,
-    /// The copy could not be written.
+    /// The cluster refused the write that would have copied the key.
     Refused,
     Copied,
-    /// A run has seen the key's deletion or expiry in Redis.
+    /// The import has observed that the key was deleted from Redis, or has expired there.
     Deleted,
 }
 
-/// Describes the last write to a key's copy.
+/// The journal's information about the import's last write of a key to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct CopyRecord {
     pub stage: Stage,
     /// The hash of the written value.
     pub value: u64,
-    /// The hash of the user that the value names, if any.
+    /// The hash of the user id in the copied value, or `None` if the value names no user.
     pub subject: Option<u64>,
     pub expiry: Option<UnixMs>,
     /// A hash that changes when the source server restarts or fails over.
@@ -108,12 +109,14 @@ pub struct Journal {
     pub clock: ClusterClock,
     tenant: Tenant,
     timeout: Duration,
-    /// The index key that all records of this journal share.
+    /// The secondary-index key that every record of this journal carries, so that the records can
+    /// be listed together.
     index: KeyDigest,
     /// A hash of the address of the source Redis.
     source: u64,
-    /// Hashes of all known addresses of the source Redis. An earlier run's address is added when
-    /// this run finds a key that was copied from that address.
+    /// Hashes of all known addresses of the source Redis. If this run finds a key that an earlier
+    /// run copied from another address, it assumes that both addresses lead to the same Redis, and
+    /// adds the other address.
     aliases: HashSet<u64>,
     /// The newest entry of each key, by the hash of the key's name.
     entries: HashMap<u64, Entry>,
@@ -190,7 +193,8 @@ impl Journal {
     }
 
     /// Records that this run has found a key in Redis, and returns what an earlier run recorded
-    /// about its copy. Returns `None` if the key was never copied, or was already marked.
+    /// about the key's copy. Returns `None` if the key was never copied, or if this run has already
+    /// seen it.
     pub fn mark_seen(&mut self, name: &[u8]) -> Option<CopyRecord> {
         let entry = self.entries.get_mut(&name_hash(name)).filter(|entry| !entry.is_seen)?;
         entry.is_seen = true;
@@ -198,8 +202,8 @@ impl Journal {
         Some(entry.copy).filter(|copy| copy.stage != Stage::Refused)
     }
 
-    /// Returns the [`CopyRecord::incarnation`] of the latest copy from this Redis, which identifies
-    /// the server process that the copy was read from.
+    /// Returns the hash that identifies the Redis process from which a key was most recently copied
+    /// (see [`CopyRecord::incarnation`]). Considers only copies from the current source address.
     pub fn last_incarnation(&self) -> Option<u64> {
         let is_copy =
             |entry: &&Entry| entry.source == self.source && entry.copy.stage == Stage::Copied;
@@ -216,8 +220,8 @@ impl Journal {
         self.entries.values().any(|entry| !entry.is_seen)
     }
 
-    /// Returns whether an earlier run may have copied the key from this Redis, but this run has not
-    /// found it there.
+    /// Returns whether the key has vanished from Redis: an earlier run of the import may have
+    /// copied it from this Redis, and the current run has not found it.
     pub fn has_vanished(&self, name: &[u8]) -> bool {
         self.entries.get(&name_hash(name)).is_some_and(|entry| {
             let may_be_copied = matches!(entry.copy.stage, Stage::Intended | Stage::Copied);
@@ -230,7 +234,8 @@ impl Journal {
         let now = self.clock.now();
         let old = self.entries.get(&name);
         if old.is_none_or(|old| old.copy != copy) {
-            // The timestamp must increase, because `load` keeps the entry with the latest one.
+            // Give the new entry a later timestamp than the key's previous entry, because `load`
+            // keeps only the latest entry of each key.
             let recorded_at = old.map_or(now, |old| now.max(UnixMs(old.recorded_at.0 + 1)));
             let entry = Entry { copy, source: self.source, recorded_at, is_seen: true };
             self.entries.insert(name, entry);
@@ -255,8 +260,9 @@ impl Journal {
             return Ok(());
         }
 
-        // Drop an expired entry only if its key was refused or is gone from Redis. Otherwise Redis
-        // may have extended the key, and a later run must know that it was copied.
+        // Drop the entry of an expired copy only if the cluster refused the key, or the key is gone
+        // from Redis. Any other key may still exist in Redis with a longer TTL, and a later run
+        // must know that the key was already copied.
         self.entries.retain(|_, Entry { copy, .. }| {
             matches!(copy.stage, Stage::Intended | Stage::Copied) || !copy.has_expired(now)
         });

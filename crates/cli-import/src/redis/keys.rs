@@ -31,10 +31,10 @@ pub enum UnsupportedKey {
 pub struct Key {
     pub name: Bytes,
     pub value: Result<KeyValue, UnsupportedKey>,
-    /// A lower bound on the key's expiry time.
+    /// The earliest time at which the key may expire in Redis, or `None` if it has no TTL.
     pub expiry: Option<Instant>,
-    /// How much later than `expiry` the key may really expire. This is the round-trip time of the
-    /// read.
+    /// How much later than `expiry` the key may really expire. It equals the round-trip time of the
+    /// request that read the key's TTL.
     pub expiry_uncertainty: Duration,
 }
 
@@ -112,7 +112,8 @@ async fn read_once(
     let mut values = values.into_iter();
     for ((name, plan), lifetime) in plans.into_iter().zip(lifetimes) {
         let value = match plan.map(|kind| (kind, values.next().flatten())) {
-            // `WRONGTYPE`: the key's type has changed since `TYPE`.
+            // Redis replied with `WRONGTYPE`, so the key's type has changed since the `TYPE`
+            // command read it.
             Ok((_, None)) => {
                 names_to_retry.push(name);
                 continue;

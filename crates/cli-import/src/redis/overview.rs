@@ -10,8 +10,9 @@ use super::keys::{Key, UnsupportedKey};
 use super::owners::Owners;
 use jeton_cli_base::output::Printout;
 
-/// Limits the number of prefix groups in a report. Once this many exist, new groups use a prefix of
-/// one word instead of two. Once twice as many exist, keys without a group go to "(other)".
+/// Limits the number of key-prefix groups in a report. Once the report has `GROUPS_MAX` groups, new
+/// groups use a prefix of one word instead of two. Once it has `2 * GROUPS_MAX` groups, keys that
+/// match no group are counted under "(other)".
 const GROUPS_MAX: usize = 50;
 const OTHER_GROUP: &str = "(other)";
 
@@ -20,8 +21,8 @@ const OTHER_GROUP: &str = "(other)";
 pub struct ByPrefix<T>(pub BTreeMap<String, T>);
 
 impl<T: Default> ByPrefix<T> {
-    /// Returns the value for the group of the key `name`. The group is the prefix of a matching
-    /// rule, or else a prefix guessed from the name.
+    /// Returns the map's value for the prefix of the key `name`. The prefix comes from a matching
+    /// rule in `rules`. If no rule matches, the prefix is guessed from the name.
     pub fn entry(&mut self, name: &[u8], rules: &[OwnerRule]) -> &mut T {
         let matches_rule =
             |rule: &&OwnerRule| !rule.prefix.is_empty() && name.starts_with(rule.prefix.as_bytes());
@@ -65,7 +66,8 @@ pub struct PrefixStats {
     nearly_too_large: u64,
     unsupported: u64,
     with_user: u64,
-    /// Keys that match a `redis_subjects` rule, but in which the rule finds no user.
+    /// The number of keys whose name matches a `redis_subjects` rule, but from which the rule can't
+    /// extract a user.
     without_user: u64,
     /// The number of keys in `without_user` whose values can't be parsed.
     unreadable: u64,

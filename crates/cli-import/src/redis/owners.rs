@@ -57,15 +57,15 @@ impl Owners {
         }
     }
 
-    /// Takes the user and the earliest possible login time of each session. Returns for each
-    /// whether the cluster has revoked the user since that time.
+    /// Returns, for each session, whether its user has been logged out in the cluster since the
+    /// session began. Each session is given as its user and its earliest possible login time.
     pub async fn are_logged_out(&self, sessions: &[(&SubjectId, UnixMs)]) -> Result<Vec<bool>> {
         let mut logged_out = Vec::with_capacity(sessions.len());
         for sessions in sessions.chunks(ACCESS_CHECKS_MAX) {
             let claims = sessions.iter().map(|(subject, login_time)| Claims {
                 subject: Some(subject.as_str()),
-                // `check_access` subtracts `ACCESS_SKEW` from the issue time. Add it here to cancel
-                // that out.
+                // `check_access` subtracts `ACCESS_SKEW` from the issue time. Add the same amount
+                // here, so that the check uses the exact login time.
                 issued_at: Some(login_time.plus(ACCESS_SKEW)),
                 ..Claims::default()
             });
@@ -76,9 +76,9 @@ impl Owners {
             let consistency = Consistency::Bounded(Duration::ZERO);
             let read = self.tenant.check_access(&claims, consistency, self.timeout);
 
-            // For a suspended user, the check reports only the suspension, even if the user was
-            // also revoked. Let such sessions pass: `JETON.ADOPT` checks them when they are
-            // written.
+            // For a suspended user, `check_access` reports only the suspension, even if the user
+            // was also logged out. Treat such sessions as not logged out here: `JETON.ADOPT` checks
+            // them again when they are written to the cluster.
             let is_revoked =
                 |access| matches!(access, Access::Denied(by) if by.basis != Basis::Suspension);
             logged_out.extend(read.await?.value.into_iter().map(is_revoked));

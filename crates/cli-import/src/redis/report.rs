@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use super::overview::ByPrefix;
 use jeton_cli_base::output::Printout;
 
-/// The counters of one or more passes.
+/// Counts what happened to the keys during one or more copy passes over Redis.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct PassCounts {
     pub copied: u64,
-    /// Keys that the tenant already had.
+    /// The number of keys that were not copied because the tenant already had them.
     pub existing: u64,
     /// Keys whose lifetime was extended.
     pub extended: u64,
@@ -19,19 +19,21 @@ pub struct PassCounts {
     /// Keys that vanished from Redis, but whose copies were kept because the cause may have been an
     /// eviction or a flush instead of a logout.
     pub retained: u64,
-    /// Keys whose copies expired before Redis' extension of the key reached them. They were not
-    /// copied again, because they may be sessions.
+    /// The number of keys whose TTL was extended in Redis, but whose copies expired before the
+    /// import could extend them too. These keys were not copied again, because they may be
+    /// sessions.
     pub expired: u64,
     /// Keys that an earlier run copied, and whose copies have since been deleted or revoked in the
     /// cluster.
     pub ended: u64,
-    /// Keys that were skipped because copying them might undo a logout that happened after an
-    /// earlier run.
+    /// The number of keys that were skipped because their users may have logged out since an
+    /// earlier run of the import. Copying the keys could undo those logouts.
     pub uncertain: u64,
-    /// Copies from earlier runs that were retained although Redis no longer has their keys.
+    /// The number of keys that an earlier run copied and that have since vanished from Redis, but
+    /// whose copies were left in the cluster.
     pub vanished: u64,
-    /// The number of keys in the initial copy, if Redis has restarted since an earlier run. The
-    /// restart may have restored sessions that were logged out.
+    /// The number of keys that this run copied at its start. Counted only if Redis has restarted
+    /// since an earlier run, because the restart may have restored sessions that were logged out.
     pub after_restart: u64,
     /// How many keys the last pass has not copied, by prefix and reason.
     pub refused: ByPrefix<BTreeMap<String, u64>>,
@@ -171,7 +173,7 @@ impl PassCounts {
             ("NONE_ACTIVE", format!("Nothing was imported: {summary}."))
         } else if in_jeton + self.logged_out < in_redis / 10 || self.ended > 1 && self.existing == 0
         {
-            // Suspiciously few keys exist in the cluster.
+            // The cluster has so few of the keys in Redis that it may have lost the copies.
             ("UNCERTAIN", format!("{summary}. Has the cluster lost its data, or was it flushed?"))
         } else if in_jeton < in_redis {
             ("IMPORTED", format!("{summary}. The others have ended in Jeton."))

@@ -155,7 +155,7 @@ impl RedisServer {
         info.text("run_id").clone_into(&mut self.run_id);
 
         let endpoint = self.address.host_port();
-        // `REDIS_URL` may already point to Jeton.
+        // The source may be a Jeton node, if `REDIS_URL` was already changed for the migration.
         let is_jeton = !info.text("jeton_version").is_empty();
         ensure!(!is_jeton, "{endpoint} is Jeton, not Redis: name the Redis to import from");
         ensure!(
@@ -167,8 +167,8 @@ impl RedisServer {
             "Redis at {endpoint} is loading its data: wait for that"
         );
 
-        // A replica reports its link as up until a timeout of 60 s. The primary sends a heartbeat
-        // every 10 s, so treat 25 s of silence as a broken link.
+        // After losing its primary, a Redis replica still reports the link as up for 60 s. The
+        // primary sends a heartbeat every 10 s, so treat 25 s of silence as a broken link.
         let is_linked = info.text("master_link_status") == "up"
             && info.number("master_last_io_seconds_ago").is_none_or(|seconds| seconds < 25);
         ensure!(

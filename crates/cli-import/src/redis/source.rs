@@ -35,11 +35,13 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Returns whether Redis may have evicted a key since the snapshot `earlier`. `has_expiry`
-    /// tells whether that key has a TTL.
+    /// Returns whether Redis may have evicted a given key since the counters `earlier` were read.
+    /// `has_expiry` is whether the key has a TTL, because some eviction policies spare keys without
+    /// one.
     pub fn may_have_evicted(&self, earlier: &Self, has_expiry: bool) -> bool {
         let is_exempt = !has_expiry && self.evicts_only_expiring && earlier.evicts_only_expiring;
-        // After a reset of the statistics, the eviction counter proves nothing.
+        // If Redis' statistics were reset in between, an unchanged eviction counter doesn't rule
+        // out evictions.
         self.commands < earlier.commands
             || self.was_reset != earlier.was_reset
             || !is_exempt && (self.evicted.is_none() || self.evicted != earlier.evicted)
@@ -58,8 +60,8 @@ pub struct Shard {
     /// The connection to the primary, if `server` is a replica. It is needed to detect replication
     /// lag, and to count evictions, which a replica receives as ordinary deletions.
     primary: Option<RedisServer>,
-    /// A text that changes when the server restarts, fails over or migrates keys. `None` if the
-    /// Redis user may not run `INFO`.
+    /// A fingerprint of the Redis server, which changes when the server restarts, fails over or
+    /// migrates keys. `None` if the Redis user has no permission to run `INFO`.
     pub identity: Option<String>,
 }
 
@@ -73,8 +75,8 @@ pub struct RedisSource {
 }
 
 impl RedisSource {
-    /// Connects to a standalone Redis, or to all shards of a Redis Cluster. With `follows_changes`,
-    /// fails unless their statistics can be read.
+    /// Connects to a standalone Redis, or to all shards of a Redis Cluster. If `follows_changes` is
+    /// set, fails unless the Redis user may read each server's statistics with `INFO`.
     pub async fn connect(
         address: Address,
         options: &ConnectOptions,
@@ -117,8 +119,9 @@ impl RedisSource {
             source.add_shard(server, options, follows_changes).await?;
         }
 
-        // Read the slot map again from the node that later checks will query, because nodes may
-        // report different addresses for each other.
+        // Read the slot map again, this time from the first shard, which later checks for
+        // resharding will query. Maps from different Redis nodes can't be compared, because the
+        // nodes may report different addresses for each other.
         source.slots = fetch_slot_map(&mut source.shards[0].server).await?;
         Ok(source)
     }
@@ -204,7 +207,7 @@ impl Shard {
         let calls = |name: &str| info.number(&format!("cmdstat_{name}")).unwrap_or(0);
         let flushes = calls("flushall") + calls("flushdb") + calls("swapdb");
 
-        // Only the primary counts evictions.
+        // A replica doesn't count evictions, so read the statistics from its primary.
         if let Some(primary) = &mut self.primary {
             info = primary.info().await?;
         }
@@ -265,7 +268,8 @@ async fn fetch_slot_map(server: &mut RedisServer) -> Result<SlotMap> {
     let mut slots = slots.context("Redis sent an unexpected reply to CLUSTER SLOTS")?;
     slots.sort();
 
-    // Keys in an unassigned slot would be missed.
+    // Check that every hash slot is assigned to a shard. The import would miss the keys in an
+    // unassigned slot.
     let sizes = slots.iter().map(|((first, last), ..)| i128::from(*last) - i128::from(*first) + 1);
     let served: i128 = sizes.sum();
     ensure!(

@@ -70,8 +70,8 @@ impl ClusterTarget {
         }
     }
 
-    /// Reads the cluster's current time with `TIME`. The clock in the cluster's status would not
-    /// do, because it only advances with writes.
+    /// Reads the cluster's current time with the `TIME` command. The time in the cluster's status
+    /// is unsuitable, because it advances only with writes.
     pub async fn clock(&mut self) -> anyhow::Result<ClusterClock> {
         let replies = self.pipeline(&[vec!["TIME"]]).await?;
         let parse_number = |text| str::from_utf8(text).ok()?.parse::<u64>().ok();

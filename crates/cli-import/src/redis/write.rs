@@ -35,14 +35,15 @@ const REPLACE_SCRIPT: &str = "\
     if not is_expected then return false end \
     return type(added) == 'table' and added or redis.error_reply('ERR the copy is incomplete')";
 
-/// Runs `JETON.ADOPT` on a key with the login time `ARGV[1]`, and then the command in the other
-/// arguments. Ignores errors of `JETON.ADOPT`, which older clusters don't support.
+/// A Lua script that calls `JETON.ADOPT`, which assigns a key to its user, with the login time
+/// `ARGV[1]`. The script then runs the Redis command in the remaining arguments. It ignores errors
+/// of `JETON.ADOPT`, because older clusters don't support that command.
 const ADOPT_SCRIPT: &str =
     "redis.pcall('JETON.ADOPT', KEYS[1], ARGV[1]) return redis.call(unpack(ARGV, 2))";
 
-/// Wraps a `SET` from [`write_commands`] in a script that calls `JETON.ADOPT` first. The `SET` then
-/// also works if the user is suspended, or if the end of an earlier copy has blocked the key's
-/// name. The script is slower, so only retries use it.
+/// Wraps a `SET` from [`write_commands`] in a script that calls `JETON.ADOPT` first. A plain `SET`
+/// fails if the user is suspended, or if the cluster has blocked the key's name because an earlier
+/// copy has ended. The script works in both cases, but is slower, so only retries use it.
 pub fn with_adoption(set: &[Bytes], login_time: UnixMs) -> Vec<Bytes> {
     let script: [Bytes; 5] = [
         "EVAL".into(),
@@ -101,7 +102,8 @@ pub fn write_commands(
         KeyValue::Hash(_) | KeyValue::Sorted(_) => arguments.len() / 2,
     };
 
-    // Build a collection in the draft key. The script adds the last chunk of elements.
+    // Build the collection in chunks under the temporary key `DRAFT_KEY`. The script adds the last
+    // chunk, and renames the temporary key.
     let mut parts: Vec<&[Bytes]> = arguments.chunks(ARGUMENTS_MAX).collect();
     let mut script: Vec<Bytes> =
         vec!["EVAL".into(), REPLACE_SCRIPT.into(), "2".into(), name.clone()];
@@ -117,7 +119,8 @@ pub fn write_commands(
         return vec![script];
     }
 
-    // For a large collection, add the earlier chunks first, in the same transaction.
+    // If the collection has several chunks, add all but the last chunk with plain commands. They
+    // run before the script, in the same transaction.
     let parts =
         parts.into_iter().map(|part| [&command(add_command, &DRAFT_KEY.into()), part].concat());
     [vec!["MULTI".into()]].into_iter().chain(parts).chain([script, vec!["EXEC".into()]]).collect()

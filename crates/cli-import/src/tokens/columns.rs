@@ -12,11 +12,12 @@ use super::names::{self, ColumnKind, Field, Rank, normalize};
 use super::rows::Row;
 use super::values;
 
-/// The maximum number of distinct columns. A file with more probably uses data, such as tokens, as
-/// the names of JSON members.
+/// The maximum number of distinct columns in a file. A file that exceeds it probably uses data,
+/// such as tokens, as the names of JSON members.
 const COLUMNS_MAX: usize = 2_000;
 
-/// Substrings which suggest that a cell with JSON records whether its token is still valid.
+/// Substrings to search for in a cell that contains JSON. A match suggests that the JSON records
+/// whether the token is still valid.
 const STATES_IN_JSON: [&str; 8] = [
     "revoked",
     "invalidated",
@@ -46,7 +47,7 @@ impl ColumnOverrides<'_> {
     }
 
     fn meaning(&self, name: &str) -> ColumnKind {
-        // Ignoring a column also ignores its nested members.
+        // `--ignore user` also ignores the JSON members nested in that column, such as `user.id`.
         let is_ignored = |ignored: &String| {
             let outer = name.match_indices('.').map(|(offset, _)| &name[..offset]);
             outer.chain([name]).any(|name| normalize(name) == normalize(ignored))
@@ -64,14 +65,15 @@ impl ColumnOverrides<'_> {
 struct ColumnStats {
     name: Arc<str>,
     meaning: ColumnKind,
-    /// Whether another column of the same row maps to the same field with a better [`Rank`]. This
-    /// column is then not read.
+    /// Whether another column of the same row maps to the same field with a better
+    /// [`ColumnMatchRank`]. If so, this column is not read.
     is_outranked: bool,
     non_empty_count: u64,
-    /// The number of values that mean "refresh token".
+    /// The number of cells in this column that give the token's type as "refresh token".
     refresh_type_count: u64,
     has_dates: bool,
-    /// Whether a value is a word like `revoked`, or JSON with such a member.
+    /// Whether any value in the column looks like a token's state: a word such as `revoked`, or a
+    /// JSON object that has a member with such a name.
     has_states: bool,
     /// Whether any value doesn't look like a SHA-256 hash, which has 64 hexadecimal digits.
     has_non_hash_value: bool,
@@ -117,12 +119,13 @@ impl ColumnSurvey {
             }
         }
 
-        // If several columns map to one field, use only the best-ranked ones. State columns don't
-        // compete, because each of them can end a token.
+        // If several columns map to one field, use only the columns whose names match it best.
+        // Columns that hold a token's state are all read, because any of them can mark the token as
+        // revoked or expired.
         for (index, field, rank) in mapped_columns.iter().filter(|(_, field, _)| !field.is_state())
         {
-            // An expiry column given by `--column` doesn't displace other expiry columns. The
-            // earliest expiry wins, so reading them all can only shorten a token's lifetime.
+            // Keep reading the other expiry columns even if `--column` names one. The earliest
+            // expiry applies, so reading all of them can only shorten a token's lifetime.
             let is_additive =
                 |other_rank: &Rank| *other_rank == Rank::Explicit && *field == Field::ExpiresAt;
             let has_better = mapped_columns.iter().any(|(_, other, other_rank)| {
@@ -156,7 +159,8 @@ impl ColumnSurvey {
             has_access_tokens: names
                 .iter()
                 .any(|name| ["accesstoken", "accesstokenvalue"].contains(&&*normalize(name))),
-            // Use the inferred order only if all dates agree.
+            // Use the inferred order of day and month only if no two dates in the file imply
+            // different orders.
             date_order: self.date_orders.first().copied().filter(|_| self.date_orders.len() == 1),
             ..Columns::default()
         };
@@ -173,7 +177,8 @@ impl ColumnSurvey {
                     columns.fields.insert(Arc::clone(&column.name), field);
                 }
                 meaning => {
-                    // A `token` column that lost to `refresh_token` holds access tokens.
+                    // If a `token` column is unused because the file also has `refresh_token`, the
+                    // `token` column holds access tokens.
                     columns.has_access_tokens |=
                         matches!(meaning, ColumnKind::Field(Field::Token, _));
                     columns
@@ -208,7 +213,7 @@ impl ColumnSurvey {
         };
         let token_column = self.columns.iter().find(has_tokens);
 
-        // Trust a column that the user has chosen with `--column`.
+        // Skip the remaining checks if the user has named the token column with `--column`.
         if token_column
             .is_some_and(|column| matches!(column.meaning, ColumnKind::Field(_, Rank::Explicit)))
         {
@@ -232,7 +237,8 @@ impl ColumnSurvey {
                  hash_token_secrets is on, add --column digest={column}. If not, add --column \
                  token={column}"
             )),
-            // The framework's table has six columns, so no revocation column was joined to it.
+            // The framework's token table has six columns. If the export has exactly six, its query
+            // didn't join the second table, which holds the revocations.
             (Some(Framework { name, quirk: Some(Quirk::SeparateRevocationTable), .. }), _)
                 if self.columns.len() == 6 =>
             {
@@ -296,8 +302,8 @@ impl ColumnStats {
         }
     }
 
-    /// Returns the column's meaning after applying the framework's special cases. The user's flags
-    /// take precedence over them.
+    /// Returns the column's meaning, taking into account the special cases of the framework that
+    /// the table comes from. `--column` and `--ignore` override those special cases.
     fn meaning_in(
         &self,
         framework: Option<&Framework>,
@@ -329,17 +335,19 @@ impl ColumnStats {
                 || name.starts_with("reason");
 
         match meaning {
-            // A column such as `revoked_by` only adds detail to a revocation column that is read.
+            // A column such as `revoked_by` is safe to ignore if another column already shows
+            // whether the token is revoked.
             ColumnKind::PossibleState if is_detail && columns.has(&Field::Revoked) => false,
             ColumnKind::PossibleState => self.non_empty_count > 0,
-            // A date that only some rows have may be a revocation time. If the file has no expiry
-            // column, any date may be the expiry.
+            // A date column that is empty in some rows may hold revocation times. If the file has
+            // no known expiry column, any date column may hold the expiry.
             ColumnKind::Unknown if self.has_dates => {
                 self.non_empty_count < rows || !columns.has_expiry()
             }
             ColumnKind::Unknown => {
-                // If only some rows say "refresh token", the column may hold token types. A grant
-                // type is exempt, because refresh tokens come from several grant types.
+                // If some rows, but not all, contain "refresh token", the column may distinguish
+                // refresh tokens from other tokens. That doesn't apply to a grant-type column,
+                // because several grant types issue refresh tokens.
                 let has_types =
                     (1..rows).contains(&self.refresh_type_count) && !name.contains("grant");
                 self.has_states || has_types
@@ -354,8 +362,9 @@ impl Columns {
         self.fields.values().any(|mapped| mapped == field)
     }
 
-    /// Returns whether the file determines when its tokens expire: it has an expiry column, or its
-    /// framework's tokens never expire. A row without an expiry then never expires.
+    /// Returns whether the file alone determines when its tokens expire. That is the case if it has
+    /// an expiry column, or comes from a framework whose tokens never expire. In such a file, a
+    /// token without an expiry never expires.
     pub fn has_expiry(&self) -> bool {
         self.has(&Field::ExpiresAt) || self.has_quirk(Quirk::NonExpiringMaybeHashed)
     }

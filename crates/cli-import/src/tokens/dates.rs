@@ -1,5 +1,5 @@
-//! Parses timestamps from databases, programs and spreadsheets. Never makes a guess that could
-//! shift a timestamp by more than its precision.
+//! Parses timestamps from databases, programs and spreadsheets. The parser resolves an ambiguity by
+//! guessing only if the possible error is within the timestamp's precision.
 
 use chrono::{DateTime, NaiveDate, NaiveTime};
 use clap::ValueEnum;
@@ -50,8 +50,8 @@ impl DateOrder {
 
 /// Returns whether `text` begins with a date in the year 2001 or later.
 pub fn is_date(text: &str) -> bool {
-    // Accept dots only in texts as long as `01.02.2027`, so that a version number such as
-    // `1.2.2027` is not mistaken for a date.
+    // Accept dots as separators only if the text has at least ten characters, like `01.02.2027`.
+    // Otherwise a version number such as `1.2.2027` would be mistaken for a date.
     let numbers = parse_date_numbers(
         split_date(text).0,
         if text.len() < 10 { &['-', '/'] } else { &['-', '/', '.'] },
@@ -59,7 +59,8 @@ pub fn is_date(text: &str) -> bool {
     matches!(numbers, Some([2_001..3_000, 1..=12, 1..=31] | [1..=31, 1..=31, 2_001..3_000]))
 }
 
-/// Parses a timestamp. The error message is worded to follow the column's name.
+/// Parses a timestamp. An error is a sentence fragment, which the caller appends to the column's
+/// name.
 pub fn parse(text: &str, order: Option<DateOrder>) -> Result<FileTime, &'static str> {
     // Recent spreadsheets put a narrow space before AM and PM.
     let text = text.replace(['\u{a0}', '\u{202f}'], " ").to_ascii_uppercase();
@@ -89,8 +90,8 @@ fn parse_unix_time(digits: &str) -> Result<i64, &'static str> {
     plausible.map(|timestamp| timestamp.0.cast_signed()).ok_or(too_late_error)
 }
 
-/// Parses a date with an optional time. Returns Unix milliseconds and a flag that is `false` if the
-/// text has a time but no time zone.
+/// Parses a date with an optional time. Returns the Unix milliseconds, and whether they are
+/// unambiguous. They are ambiguous if the text has a time of day but no time zone.
 fn parse_date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), &'static str> {
     if let Ok(rfc2822) = DateTime::parse_from_rfc2822(text) {
         return Ok((rfc2822.timestamp_millis(), true));

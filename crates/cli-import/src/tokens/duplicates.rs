@@ -15,15 +15,17 @@ use super::entry::RowContent;
 use super::values::SkipReason;
 
 const PARTITION_COUNT: usize = 64;
-/// The size above which a partition spills from memory to a temporary file.
+/// The size above which one partition of the rows' sort keys is moved from memory to a temporary
+/// file.
 const PARTITION_BYTES_MAX: usize = 256 << 10;
 
-/// The expiry in the sort key of a revoked or expired row. It is zero, so that such a row sorts
-/// before the other rows of its token.
+/// The expiry time that stands for a revoked or expired row in a sort key. It is zero, so that such
+/// a row sorts before all other rows with the same token.
 const ENDED_ROW_EXPIRY: u64 = 0;
 
-/// A row's sort key, as big-endian numbers: both halves of its digest, its expiry, its issue time,
-/// a hash of its owners, and its index in the file.
+/// The sort key of a row, as six big-endian numbers: the two halves of the token's digest, the
+/// expiry, the issue time, a hash of the subject, client and device, and the row's index in the
+/// file.
 type SortKey = [[u8; 8]; 6];
 
 /// The reason why a row is not imported when another row has the same token.
@@ -31,9 +33,9 @@ type SortKey = [[u8; 8]; 6];
 enum DuplicateKind {
     /// Another row marks the token as revoked or expired.
     Ended,
-    /// Another row with the same owners is imported instead.
+    /// Another row has the same token, subject, client and device, and is imported instead.
     Repeated,
-    /// The rows disagree about the token's subject, client or device.
+    /// Rows with the same token disagree about its subject, client or device.
     OtherOwner,
 }
 
@@ -94,8 +96,9 @@ impl DuplicateFinder {
 pub struct Duplicates(Vec<Option<DuplicateKind>>);
 
 impl Duplicates {
-    /// Takes the sorted rows of one token, and marks all but the first as duplicates. Marks all
-    /// rows if they are active but name different owners.
+    /// Takes the sorted rows that contain the same token, and marks all but the first as
+    /// duplicates. If the token is active and the rows disagree about its subject, client or
+    /// device, marks the first row too.
     fn resolve(&mut self, rows: &[SortKey]) {
         let [[_, _, expiry, _, owner, _], others @ ..] = rows else { return };
         let (reason, overridden) = if u64::from_be_bytes(*expiry) == ENDED_ROW_EXPIRY {

@@ -27,7 +27,8 @@ pub struct RowParser {
     pub client: Option<String>,
     /// The default lifetime for tokens without an expiry.
     pub lifetime: Option<Duration>,
-    /// Whether each refresh starts a new lifetime, so that an expiry doesn't end the family.
+    /// Whether `--idle` is set. Each refresh then starts a new lifetime, so a family can outlive
+    /// the expiry time in the file.
     pub is_sliding: bool,
     /// The default issue time for tokens without one.
     pub issued_at: Option<UnixMs>,
@@ -42,8 +43,9 @@ pub struct RowParser {
 #[derive(Debug, Clone)]
 pub struct TokenEntry {
     pub digest: OpaqueDigest,
-    /// Whether the row's digest has only 16 bytes. It is read as the first half of a SHA-256 hash,
-    /// but might be an MD5 hash, so the report warns about it.
+    /// Whether the row's digest has only 16 bytes. The import treats such a digest as the first
+    /// half of a SHA-256 hash. The report prints a warning, because the digest might be an MD5 hash
+    /// instead.
     pub has_half_digest: bool,
     pub subject: SubjectId,
     pub client: ClientId,
@@ -59,8 +61,8 @@ pub struct TokenEntry {
 #[derive(Debug)]
 pub enum RowContent {
     Active(Box<TokenEntry>),
-    /// A row that is not imported. Includes the token's digest if the token must be revoked in case
-    /// an earlier import stored it.
+    /// A row that is not imported. The digest is `Some` if the file shows the token as revoked or
+    /// expired. The importer then revokes the token if an earlier import stored it.
     Skipped(SkipReason, Option<OpaqueDigest>),
 }
 
@@ -95,7 +97,8 @@ impl RowParser {
         });
         let cells: Vec<Cell<'_>> = cells.collect();
 
-        // A truncated last cell might have marked the token as revoked.
+        // Reject the row if the file may be cut off within a cell that the import reads. The
+        // missing text might have marked the token as revoked.
         if row.may_be_truncated
             && row.cells.last().is_some_and(|cell| self.columns.fields.contains_key(&cell.0))
         {
@@ -126,8 +129,9 @@ impl RowParser {
             unique_value(&cells, &Field::Token)?.and_then(values::jwt_expiry).unwrap_or(NEVER);
         let token_expiry = state_expiry.min(jwt_expiry).min(self.expires_at(&cells, issued_at)?);
         if token_expiry <= self.now {
-            // Returning the digest revokes the token if it was imported before. Do that only if the
-            // expiry comes from the file, so that a mistyped `--lifetime` can't revoke tokens.
+            // If the result includes the digest, the importer revokes any earlier import of this
+            // token. Include the digest only if the expiry comes from the file, so that a mistyped
+            // `--lifetime` can't revoke tokens.
             let is_expiry_from_file =
                 self.lifetime.is_none() || non_empty_cells(&cells, &Field::ExpiresAt).count() > 0;
             return Ok(RowContent::Skipped(
@@ -136,7 +140,8 @@ impl RowParser {
             ));
         }
 
-        // With `--idle`, the family outlives this token's expiry, unless a revocation is scheduled.
+        // With `--idle`, the token's expiry doesn't limit its family; only a future revocation time
+        // in the file does. Without `--idle`, the family expires with the token.
         let family_expiry =
             if self.is_sliding { self.scheduled_revocation(cells)? } else { token_expiry };
         entry.expires_at = Some(family_expiry).filter(|end| *end != NEVER);
@@ -152,7 +157,7 @@ impl RowParser {
         }
     }
 
-    /// Builds the entry, leaving its timestamps unset.
+    /// Builds the [`TokenEntry`] for a row, leaving its issue time and expiry unset.
     fn build_entry(&self, cells: &[Cell<'_>], digest: OpaqueDigest) -> Result<TokenEntry, String> {
         let subject = unique_value(cells, &Field::Subject)?;
         let subject =
@@ -198,9 +203,9 @@ impl RowParser {
         })
     }
 
-    /// Evaluates all state columns of a row, such as `revoked` or `status`. The inner result is the
-    /// time until which they leave the token valid, or the reason to skip the row. The outer error
-    /// reports a value that is not understood.
+    /// Evaluates all state columns of a row, such as `revoked` or `status`. Returns `Ok(Ok(time))`
+    /// if the token is valid until `time`, `Ok(Err(reason))` if the row must be skipped, and `Err`
+    /// if a value is not understood.
     fn evaluate_states(&self, cells: &[Cell<'_>]) -> Result<Result<UnixMs, SkipReason>, String> {
         let states = cells
             .iter()
@@ -231,7 +236,8 @@ impl RowParser {
         let skip_reason =
             if *field == Field::Expired { SkipReason::Expired } else { SkipReason::Revoked };
         let unknown_value_error = |hint: &str| {
-            // Quote the value only if it is too short to be a token.
+            // Quote the value in the error message only if it is too short to be a token, so that
+            // no token is printed.
             let value = if value.len() < OPAQUE_BYTES_MIN {
                 format!("\"{value}\"")
             } else {
@@ -265,7 +271,8 @@ impl RowParser {
             }
             (Field::Type, _) => false,
             (Field::Required, _) => value.is_empty(),
-            // The remaining fields are `Revoked`, `Expired` and `ReplacedBy`.
+            // Only the fields `Revoked`, `Expired` and `ReplacedBy` reach the arms below. For each
+            // of them, `true` means that the token is no longer valid.
             (_, Some(flag)) => flag,
             _ if values::is_null_time(value) => false,
             (Field::ReplacedBy, _) if values::is_placeholder(value) => {
@@ -274,8 +281,9 @@ impl RowParser {
             (Field::ReplacedBy, _) => true,
             (Field::Expired, _) => return self.parse_time(cell).map(Ok),
             _ => match dates::parse(value, self.effective_date_order()) {
-                // A time in the future is a scheduled revocation. It must be further ahead than any
-                // time zone offset, or it could be a past revocation in local time.
+                // A time in the future is a scheduled revocation. Accept it as such only if it is
+                // further ahead than the largest time zone offset. A nearer time could be a past
+                // revocation that was written in local time.
                 Ok(FileTime::Exact(timestamp) | FileTime::Local(timestamp))
                     if timestamp > self.now.plus(UTC_OFFSET_MAX) =>
                 {
@@ -319,8 +327,8 @@ impl RowParser {
             return Ok(end);
         }
 
-        // Without an expiry, add the row's lifetime or `--lifetime` to the issue time.
-        // `Duration::MAX` means unlimited.
+        // If the row has no expiry time, compute one: the issue time plus the row's lifetime or
+        // `--lifetime`. A lifetime of `Duration::MAX` means unlimited.
         let row_lifetime =
             unique_value(cells, &Field::Lifetime)?.map(|seconds| match seconds.parse() {
                 Ok(seconds @ 1..=u32::MAX) => Ok(Duration::from_secs(seconds.into())),

@@ -17,12 +17,13 @@ pub struct Framework {
 /// A framework-specific property of refresh tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quirk {
-    /// Tokens never expire, and a setting decides whether they are stored hashed.
+    /// The framework's tokens never expire. Depending on the framework's configuration, its table
+    /// holds either the tokens or their hashes.
     NonExpiringMaybeHashed,
     /// Tokens are blobs, which databases export as hexadecimal digits.
     Blobs,
-    /// A refresh token is valid only while it refers to an access token. An empty `access_token_id`
-    /// means that it was revoked.
+    /// A refresh token is valid only while its row refers to an access token. An empty
+    /// `access_token_id` means that the refresh token was revoked.
     NeedsAccessToken,
     /// Revocations are stored in a second table.
     SeparateRevocationTable,
@@ -126,7 +127,8 @@ pub fn recognize(names: &[impl AsRef<str>]) -> Option<&'static Framework> {
 
     FRAMEWORKS.iter().find(|framework| {
         let signature_has_token = framework.signature.split(' ').any(|column| column == "token");
-        // An otherwise unsupported table is importable if the export query added a token column.
+        // Don't report a table as unsupported if the export query has added a token column to it,
+        // because the tokens can then be imported.
         framework.signature.split(' ').all(has_column)
             && (framework.unsupported_reason.is_none() || signature_has_token || !has_tokens)
     })

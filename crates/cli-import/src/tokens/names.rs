@@ -24,8 +24,8 @@ pub enum Field {
     Expired,
     /// Refers to the token's successor. Any value means that the token was spent.
     ReplacedBy,
-    /// Must have a value for the token to be valid. An example is a foreign key that is cleared on
-    /// revocation.
+    /// The token is valid only if this column is not empty. An example is a foreign key that is
+    /// cleared on revocation.
     Required,
     /// Holds a boolean that is false if the token is no longer valid.
     Active,
@@ -33,12 +33,13 @@ pub enum Field {
     Status,
     /// The token's type, which distinguishes refresh tokens from others.
     Type,
-    /// An attribute with this name.
+    /// The column's value is stored with the family, as an attribute with the given name.
     Attribute(String),
 }
 
-/// Each field with its name for `--column`, and its common column names. Names also match after
-/// [`NAME_PREFIXES`] and [`NAME_SUFFIXES`] are stripped.
+/// Lists each field, the name by which `--column` refers to it, and the column names that commonly
+/// hold it. A column's name also matches after [`NAME_PREFIXES`] and [`NAME_SUFFIXES`] are stripped
+/// from it.
 const FIELDS: [(Field, &str, &str); 15] = [
     (Field::Token, "token", "token tokenvalue"),
     (Field::Digest, "digest", "digest sha256 hash tokenchecksum hashedtoken"),
@@ -84,28 +85,30 @@ const OTHER_TOKEN_PREFIXES: [&str; 6] =
 /// Name prefixes of columns that record when a token was used, such as `last_used_at`.
 const USAGE_PREFIXES: [&str; 6] =
     ["last", "updated", "modified", "accessed", "authtime", "authenticated"];
-/// Substrings that suggest a state or expiry column.
+/// Substrings of a column's name that suggest a token's state or expiry.
 const STATE_SUBSTRINGS: &str = "revok revoc expir delet invalid disabl blacklist denylist consumed \
     redeem status lifetime maxage logout loggedout signedout notbefore cancel terminat suspend \
     supersed deactiv inactiv successor nexttoken newtoken usecount canrefresh isloggedin revog \
     widerruf";
-/// Words that suggest a state or expiry column. Matched as whole words, because they also occur
-/// inside unrelated words.
+/// Words in a column's name that suggest a token's state or expiry. They must match as whole words,
+/// because they also occur inside unrelated words.
 const STATE_WORDS: &str = "active valid validity state used spent enabled blocked locked banned \
     archived rotated replaced removed until till ttl exp nbf end ends ended dead deadline timeout \
     closed void voided del latest retired denied killed purged obsolete stale reused burned usable \
     uses child exchanged refreshed trashed aktiv actif activo ativo attivo gesperrt";
-/// Full names that suggest a state column. Most are default names of computed SQL columns, which
-/// may hold any condition.
+/// Column names that suggest a token's state, but only if the whole name matches. Most are names
+/// that SQL databases give to computed columns, which may hold the result of any condition.
 const STATE_NAMES: [&str; 8] =
     ["column", "exists", "case", "bool", "coalesce", "allowed", "available", "tokenversion"];
 
-/// How well a name matches its field. Within a row, only the best-ranked columns are used.
+/// How well a column's name matches a [`Field`]. If several columns of a row match the same field,
+/// only the best matches are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
     /// Mapped explicitly by `--column`.
     Explicit,
-    /// A specific name: `refresh_token` wins over `token`, and `client_id` over `application_id`.
+    /// The column's name is unambiguous. For example, `refresh_token` is preferred to `token`, and
+    /// `client_id` to `application_id`.
     Exact,
     Common,
 }
@@ -117,7 +120,7 @@ pub enum ColumnKind {
     /// The column can safely be ignored, for example because it describes an access token or the
     /// time of last use.
     Irrelevant,
-    /// The name suggests a state or an expiry, but matches no field.
+    /// The column's name suggests a token's state or expiry, but matches no known [`Field`].
     PossibleState,
     Unknown,
 }
@@ -145,8 +148,9 @@ impl Field {
         matches!(self, Revoked | Expired | ReplacedBy | Required | Active | Status | Type)
     }
 
-    /// Returns the field within which columns compete by [`Rank`]. `Digest` maps to `Token`,
-    /// because both identify the token. Every other field maps to itself.
+    /// Returns the field under which a column is compared with other columns by
+    /// [`ColumnMatchRank`]. `Digest` maps to `Token`, because both identify the token and only the
+    /// better column is needed. Every other field maps to itself.
     pub fn ranking_group(&self) -> &Self {
         if *self == Self::Digest { &Self::Token } else { self }
     }
@@ -203,8 +207,8 @@ fn find_field(normalized: &str) -> Option<Field> {
         UNIT_SUFFIXES.iter().find_map(|unit| normalized.strip_suffix(unit)).unwrap_or(normalized);
     let stems = NAME_SUFFIXES.iter().filter_map(|suffix| without_unit.strip_suffix(suffix));
 
-    // Allow prefixes and suffixes only for times, states and digests. Otherwise `user_date` would
-    // be read as `user`.
+    // Strip prefixes and suffixes from a column's name only to match a time, state or digest field.
+    // Otherwise the column `user_date` would be read as `user`.
     let allows_affixes = |field: &Field| {
         field.is_state() && *field != Field::Type
             || [Field::ExpiresAt, Field::IssuedAt, Field::Digest].contains(field)

@@ -38,8 +38,8 @@ pub struct ImportReport {
     rows: usize,
     /// Rows that the file shows as active.
     pub active: usize,
-    /// The number of revoked or expired rows whose tokens must be revoked if an earlier import
-    /// stored them.
+    /// The number of rows that the file marks as revoked or expired. If an earlier import stored
+    /// the token of such a row, this import must revoke it.
     pub revocation_candidates: usize,
     revoked: usize,
     pub imported: usize,
@@ -52,8 +52,8 @@ pub struct ImportReport {
     logged_out: usize,
     /// The number of previously imported tokens that this import has revoked.
     newly_revoked: usize,
-    /// The number of active tokens whose expiry is brought forward by the tenant's maximum family
-    /// lifetime.
+    /// The number of active tokens that will expire earlier than the file states, because of the
+    /// tenant's maximum family lifetime.
     pub shortened: usize,
     /// Whether a token's expiry in the file becomes the expiry of its whole family, which happens
     /// without `--idle`.
@@ -133,7 +133,8 @@ impl ImportReport {
         columns: &Columns,
         format: Format,
     ) -> anyhow::Result<Exit> {
-        // If no tokens were sent, take the count from the file.
+        // If the import sent no tokens to the cluster, report the number of active rows in the file
+        // instead.
         match outcome {
             ImportOutcome::Stopped => self.imported = self.active,
             ImportOutcome::AlreadyImported => self.existing = self.active,

@@ -44,8 +44,8 @@ enum Layout {
     },
 }
 
-/// An iterator over the rows of a file. An item's inner error concerns only that row. An outer
-/// error means that the rest of the file can't be read.
+/// An iterator over the rows of a file. Each item is a nested `Result`: the inner error concerns
+/// only that row, and the outer error means that the rest of the file can't be read.
 pub struct Rows<R> {
     lines: LineReader<R>,
     layout: Layout,
@@ -57,8 +57,8 @@ impl<R: BufRead> Rows<R> {
     pub fn open(text: R, is_header: &dyn Fn(&[String]) -> bool) -> Result<Self, String> {
         let mut lines = LineReader::new(text)?;
 
-        // Only peek past leading whitespace, because a leading tab may be a separator in the
-        // header.
+        // Find the first byte that isn't whitespace, without consuming any input: a leading tab may
+        // be a column separator in a CSV header.
         let first_bytes = lines.buffered()?.trim_ascii_start();
         let layout = match first_bytes.first() {
             None => Layout::JsonLines,
@@ -123,8 +123,9 @@ impl<R: BufRead> Iterator for Rows<R> {
 fn is_json_lines(beginning: &[u8]) -> bool {
     let mut lines = beginning.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
     let first = serde_json::from_slice::<JsonMembers>(lines.next().unwrap_or_default());
-    // An incomplete first line is either truncated, or the start of a multi-line object. It is
-    // truncated if no line follows, or the next line begins a new object.
+    // If the first line is incomplete JSON, it is either a truncated line of JSON Lines, or the
+    // start of a multi-line object. Assume JSON Lines if no line follows, or if the next line
+    // begins a new object.
     !first.is_err_and(|error| error.is_eof())
         || lines.next().is_none_or(|line| line.starts_with(b"{"))
 }

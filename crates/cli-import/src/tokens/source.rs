@@ -91,7 +91,7 @@ fn utf16_to_utf8(
     decode_unit: Utf16UnitDecoder,
 ) -> io::Result<Box<dyn SeekableText>> {
     let mut copy = BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX));
-    // The iterator can't return errors, so it stores them here.
+    // The iterator below can't return I/O errors, so it stores them in this variable.
     let mut read_result = Ok(());
     let units = std::iter::from_fn(|| {
         let mut pair = [0; 2];
@@ -119,7 +119,7 @@ mod tests {
 
     fn decode_source(bytes: &[u8]) -> io::Result<String> {
         let mut source = Source::from_reader(Box::new(io::Cursor::new(bytes.to_vec())))?;
-        // Read once before, to check that the next read starts from the beginning.
+        // Read the source twice, to check that the second read starts from the beginning again.
         source.read()?.fill_buf()?;
         io::read_to_string(source.read()?)
     }

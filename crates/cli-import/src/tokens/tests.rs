@@ -152,7 +152,7 @@ fn unrecognized_state_column_requires_a_flag() {
 
     assert_eq!(parse_with_column("ablauf", "2020-01-01", "--column expires_at=ablauf"), "Expired");
 
-    // Mapping a second expiry column doesn't disable the first.
+    // If `--column` names a second expiry column, `expires_at` is still read as well.
     let two_expiry_columns = "token,sub,expires_at,idle_until\n$,7,2020-01-01,2028-01-01\n";
     assert_eq!(parse_export(two_expiry_columns, "--column expires_at=idle_until"), "Expired");
     assert!(parse_with_column("a", "1", "--column revoked=b").contains("no column \"b\""));
@@ -192,7 +192,7 @@ fn expiry_comes_from_the_file_or_the_lifetime_flag() {
         assert!(parse_with_column(column, "60000.5", "").contains("before 2001"));
     }
 
-    // With only an issue time, the lifetime must come from the flag.
+    // If the file has an issue time but no expiry, `--lifetime` is required.
     assert!(parse_with_column("created_at", "2015-01-01", "").contains("--lifetime 30d"));
     assert_eq!(parse_with_column("created_at", "2015-01-01", "--lifetime 30d"), "Expired");
     assert_eq!(
@@ -259,7 +259,7 @@ fn competing_columns_resolve_by_exact_name_or_flag() {
     );
     assert_eq!(parse_export(users, "--column subject=username"), "alice at web until never");
 
-    // `sub` and `client_id` outrank `username` and `application_id`.
+    // The import prefers the columns `sub` and `client_id` to `username` and `application_id`.
     assert_eq!(
         parse_export("token,sub,username,application_id,client_id\n$,7,a,1,web", ""),
         NEVER_EXPIRES

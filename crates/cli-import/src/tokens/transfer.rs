@@ -25,8 +25,8 @@ pub enum TokenOutcome {
     },
     /// The token expired during the import.
     Expired,
-    /// The token is not imported, because the cluster has a revocation that covers it and is newer
-    /// than its issue time.
+    /// The token is not imported, because a revocation in the cluster covers the token, and
+    /// happened after the token was issued.
     LoggedOut,
     /// The token was imported earlier, and is now revoked because the file marks it as ended.
     Ended,
@@ -37,8 +37,8 @@ pub enum TokenOutcome {
 pub struct TokenImporter {
     pub tenant: Tenant,
     pub is_dry_run: bool,
-    /// Whether the cluster compares an imported token's issue time with its revocations. For
-    /// release 0.2, the importer has to make that check.
+    /// Whether the cluster itself checks that no revocation since a token's issue time covers the
+    /// imported token. Release 0.2 doesn't, so the importer then has to make that check.
     pub supports_issue_times: bool,
     /// A reading of the cluster's clock, and the local instant at which it was requested.
     pub clock: (UnixMs, Instant),
@@ -110,7 +110,8 @@ impl TokenImporter {
             request = request.idle(idle);
         }
 
-        // The request takes a lifetime, so convert the expiry by the cluster's clock.
+        // The request takes a lifetime instead of an expiry time, so subtract the cluster's current
+        // time from the expiry.
         if let Some(end) = entry.expires_at {
             let (cluster_time, read_at) = self.clock;
             let remaining =
@@ -136,8 +137,8 @@ impl TokenImporter {
             subject: Some(entry.subject.as_str()),
             client: Some(entry.client.as_str()),
             device: entry.device.as_ref().map(|device| device.as_str()),
-            // `check_access` subtracts `ACCESS_SKEW` from the issue time. Add it here to cancel
-            // that out.
+            // `check_access` subtracts `ACCESS_SKEW` from the issue time. Add the same amount here,
+            // so that the check uses the exact issue time.
             issued_at: Some(issued_at.plus(ACCESS_SKEW)),
             ..Claims::default()
         }];
@@ -164,8 +165,8 @@ impl TokenImporter {
             return Ok(None);
         };
 
-        // With `--idle`, a refresh in Jeton starts a new lifetime, so the file's expiry no longer
-        // applies.
+        // With `--idle`, each refresh starts a new lifetime. So once the family has been refreshed
+        // in Jeton, the expiry in the file no longer applies.
         let is_renewed = self.idle.is_some() && family.generation.0 > 0;
         if has_ended(&family) || skip_reason == SkipReason::Expired && is_renewed {
             return Ok(None);

@@ -84,8 +84,9 @@ pub fn is_wrapped(text: &str) -> bool {
     wrappers.into_iter().any(|(prefix, suffix)| text.starts_with(prefix) && text.ends_with(suffix))
 }
 
-/// Returns whether a type value names a known kind of token other than a refresh token. Unknown
-/// values don't count, because many tables use the column for `Bearer` or a device type.
+/// Returns whether a value in a token-type column names a known kind of token other than a refresh
+/// token. Returns `false` for unknown values, because many tables store `Bearer` or a device type
+/// in that column.
 pub fn is_other_type(text: &str) -> bool {
     let other_types =
         ["access", "code", "idtoken", "consent", "reference", "reset", "verif", "confirm"];
@@ -115,7 +116,7 @@ pub fn digest_token(token: &str) -> Result<OpaqueDigest, String> {
         return Err("its token contains a space or a line break".to_owned());
     }
 
-    // Reject values that are clearly not the text that a client presents.
+    // Reject values that can't be the token as an OAuth client presents it, such as salted hashes.
     let description = if SALTED_HASH_PREFIXES.iter().any(|prefix| token.starts_with(prefix)) {
         "a salted hash, by which no token can be found"
     } else if token.starts_with("\\x") || token.contains(char::is_control) {
@@ -140,7 +141,7 @@ pub fn digest_token(token: &str) -> Result<OpaqueDigest, String> {
 pub fn jwt_expiry(token: &str) -> Option<UnixMs> {
     let payload = bare_token(token).strip_prefix("eyJ")?.split('.').nth(1)?;
     let claims: Value = serde_json::from_slice(&decode_base64(payload)?).ok()?;
-    // Keycloak writes 0 into tokens that never expire.
+    // Keycloak sets `exp` to 0 in tokens that never expire.
     let seconds = claims.get("exp")?.as_f64().filter(|seconds| *seconds > 0.0)?;
     Some(UnixMs((seconds * 1_000.0) as u64))
 }

@@ -26,7 +26,8 @@ use jeton_cli_base::output::{Format, Printout, print_stderr};
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of concurrent requests while the benchmark writes its revocations.
 const CONCURRENCY: usize = 1_024;
-/// One in this many revocations is a cutoff of a subject. All others revoke one access token.
+/// Every n-th revocation in the benchmark is a cutoff of a subject, where n is this constant. Each
+/// other revocation revokes one access token.
 const ENTRIES_PER_CUTOFF: usize = 4;
 /// The number of checks between two readings of the clock. It is large, so that reading the clock
 /// doesn't distort the result.
@@ -57,7 +58,8 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     revoke(&tenant, args.entries as usize).await?;
     let seconds = started.elapsed().as_secs_f64();
     print_stderr(&format!("{} revocations in {seconds:.1} s", args.entries));
-    // Once the view has reached this final revocation, it contains all earlier ones.
+    // Write one final revocation as a marker. Once the view has reached its position, the view
+    // contains all earlier revocations.
     let last_position = tenant.revoke_where(Cut::of_subject("last"), STEP_TIMEOUT).await?;
 
     let resident_bytes = || Memory::from_pid(std::process::id()).map(|memory| memory.now_bytes);
@@ -91,15 +93,16 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
 /// The mean duration of each kind of check, in nanoseconds.
 #[derive(Debug)]
 struct CheckTimes {
-    /// Checking an active token with all claims, for which every lookup misses.
+    /// The mean time to check an active token that has every claim. The view looks up each claim,
+    /// and finds no revocation.
     active_ns: f64,
-    /// Checking a token with all claims that was revoked by its `jti`.
+    /// The mean time to check a token that has every claim, and whose `jti` is revoked.
     denied_ns: f64,
-    /// Checking a revoked token by its `jti` alone, which takes one lookup.
+    /// The mean time to check a revoked token by its `jti` alone, which takes one lookup.
     single_lookup_ns: f64,
-    /// Checking whether the view is stale. This time is included in `active_ns`.
+    /// The mean time to check whether the view is stale. This time is included in `active_ns`.
     staleness_ns: f64,
-    /// The baseline: one lookup of the same keys in `std`'s hash map.
+    /// The baseline: the mean time to look up one of the view's keys in a standard `HashMap`.
     hash_map_ns: f64,
 }
 
@@ -157,8 +160,8 @@ fn jti(number: usize) -> String {
     format!("{number:016x}-access-token")
 }
 
-/// The claim values for the checks, in the order of use. They are built in advance, so that
-/// formatting them is not measured.
+/// The claims of the tokens that the benchmark checks, in the order of use. They are built in
+/// advance, so that the time to format them is not measured.
 struct PreparedClaims {
     revoked: Vec<String>,
     active: Vec<String>,
@@ -186,8 +189,8 @@ struct Bench {
     view: RevocationView,
     prepared: PreparedClaims,
     duration: Duration,
-    /// The position of the last revocation. Checked tokens carry it as their position, so no cutoff
-    /// applies to them.
+    /// The position of the benchmark's last revocation. The checked tokens claim this position, so
+    /// that they are not older than any cutoff, and no cutoff revokes them.
     last_position: Position,
 }
 

@@ -93,8 +93,8 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
 
     let creation = client.admin().create_tenant(TENANT, no_rotation_limit(), STEP_TIMEOUT).await;
     if creation.is_err() {
-        // The tenant probably exists from an earlier run, so update its settings. If creating it
-        // failed for another reason, this call reports an error too.
+        // Creating the tenant probably failed because an earlier run created it, so update its
+        // settings. If the cause was something else, the update fails too, and reports the error.
         client.admin().set_tenant(TENANT, None, no_rotation_limit(), STEP_TIMEOUT).await?;
     }
 

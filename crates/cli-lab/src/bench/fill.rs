@@ -25,7 +25,7 @@ pub struct CreatedFamily {
     latency: Duration,
 }
 
-/// The families that were created for a benchmark.
+/// The families that were created for a benchmark, and how long creating them took.
 #[derive(Debug)]
 pub struct FillResult {
     /// The families, in no particular order.
@@ -92,7 +92,8 @@ impl FillResult {
     }
 }
 
-/// Returns the throughput of the first and the last tenth of the responses.
+/// Returns two rates in responses per second: for the first 10 % of the responses, and for the last
+/// 10 %.
 fn first_and_last_tenth_rates(mut completions: Vec<Duration>) -> (f64, f64) {
     completions.sort_unstable();
     let tenth = completions.len().div_ceil(10);

@@ -125,11 +125,13 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     let mut families = Family::from_fill(filled);
     let mut baseline_latencies = Histogram::new(3)?;
     let mut flood_latencies = Histogram::new(3)?;
-    // The numbers of the flood's served and refused operations.
+    // How many of the flooding caller's operations the cluster has served, and how many it has
+    // refused.
     let mut totals = (0, 0);
     let mut flood_duration = Duration::ZERO;
 
-    // Alternate between both conditions, so that background load affects them alike.
+    // Alternate between measuring with and without the flood, so that other load on the machine
+    // affects both results equally.
     for _ in 0..args.turns {
         for with_flood in [false, true] {
             let flood = if with_flood { Some(Flood::start(&args, &cluster).await?) } else { None };
@@ -189,7 +191,7 @@ struct FloodState {
     is_stopped: AtomicBool,
     served: AtomicU64,
     refused: AtomicU64,
-    /// The key of the next record.
+    /// A counter that provides the key of the next record that the flood writes.
     next_key: AtomicU64,
 }
 
@@ -254,7 +256,8 @@ async fn flood_connection(
     };
 
     let mut client = PipelineServiceClient::new(channel);
-    // Queue only one message for now: nothing drains the channel until the call has started.
+    // Queue only one message for now. Nothing reads from the channel until the gRPC call has
+    // started, so queueing more could block.
     let mut first_batch_size = unsent.min(OPERATIONS_PER_MESSAGE);
     unsent -= first_batch_size;
     send(&mut first_batch_size).await?;
@@ -271,7 +274,8 @@ async fn flood_connection(
         }
 
         unsent += message.results.len();
-        // Send at most two operations per response, so that sending doesn't starve receiving.
+        // Send at most two new operations for each received result, so that sending doesn't keep
+        // this task from receiving.
         let mut to_send = unsent.min(2 * message.results.len());
         unsent -= to_send;
         send(&mut to_send).await?;

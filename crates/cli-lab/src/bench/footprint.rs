@@ -25,7 +25,7 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// Creates a footprint, and records the nodes' memory usage before any family exists.
+    /// Starts the measurement by recording each node's memory usage before any family exists.
     pub fn empty(cluster: &Cluster) -> Self {
         Self { memory_empty_bytes: memory_per_node(cluster), ..Self::default() }
     }
@@ -109,7 +109,8 @@ mod tests {
         let end = vec![Some((30 << 20) + 5_000), Some((20 << 20) + 9_000), Some(1 << 30)];
         footprint.set_final_usage(end, vec![7_000, 8_000, 1_000], 10);
 
-        // The second node has grown most. The third has no initial value, and is ignored.
+        // The second node's memory has grown most. The third node's initial memory is unknown, so
+        // that node is ignored.
         assert_eq!(footprint.memory_bytes_per_family, Some(900.0));
         assert_eq!(footprint.disk_bytes_per_family, 800.0);
         assert_eq!(format_mebibytes(&footprint.memory_end_bytes), "30, 20, 1024 MiB");

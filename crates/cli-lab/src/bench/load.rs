@@ -95,8 +95,8 @@ impl<W: Workload> Load<W> {
         self.stage.send_replace(if is_recording { Stage::Measured } else { Stage::Unmeasured });
     }
 
-    /// Stops the callers after their current request. Returns their work and the measured
-    /// latencies.
+    /// Stops the callers after their current request. Returns each caller's [`Workload`], and the
+    /// measured latencies.
     pub async fn stop(mut self) -> Result<(Vec<W>, Histogram<u64>)> {
         self.stage.send_replace(Stage::Stopped);
 
@@ -160,9 +160,9 @@ impl Schedule {
     /// Waits until the next request is due, and returns the instant from which its latency is
     /// measured.
     ///
-    /// If the request is overdue, that is its scheduled time. This avoids coordinated omission: a
-    /// stall then shows in every request that it delays. If the caller had to sleep, it is the
-    /// wake-up time, so that the timer's inaccuracy is not measured.
+    /// An overdue request is measured from its scheduled time. This avoids coordinated omission: a
+    /// stall then shows in every request that it delays. If the caller had to sleep, the request is
+    /// measured from the wake-up, so that the timer's inaccuracy is not included.
     async fn wait_until_due(&mut self) -> Instant {
         let mut due = self.next_due;
         if due > Instant::now() {
@@ -174,8 +174,9 @@ impl Schedule {
     }
 }
 
-/// Warms up for `warmup`, then measures for `time`, in a closed loop or at `rate`. Returns the
-/// callers for reuse, and the measurement.
+/// Runs the callers for `warmup`, and then measures them for `time`. They send `rate` requests per
+/// second, or as many as they can if `rate` is `None`. Returns the callers, so that they can be
+/// reused, and the measurement.
 pub async fn measure<W: Workload>(
     nodes: &impl Nodes,
     callers: Vec<W>,

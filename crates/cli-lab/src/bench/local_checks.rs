@@ -56,7 +56,8 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     let admin = cluster.client(leader)?.admin();
 
     let mut latencies = Latencies::new();
-    // Alternate between both settings, so that background load affects them alike.
+    // Alternate between local checks off and on, so that other load on the machine affects both
+    // results equally.
     for is_local in [false, true].repeat(args.turns.into()) {
         if is_local {
             drop(admin.enable_local_checks(&[], &[], STEP_TIMEOUT).await?)
@@ -85,7 +86,8 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
         .json("leader_node", leader + 1)
         .note(format!("\nMedians and 99th percentiles in ms; node {} leads.", leader + 1));
 
-    // A partition needs simulated links, and enough voters to keep a majority.
+    // Measure partitions only if the network between the nodes is simulated, and a majority remains
+    // after one voter is isolated.
     let voters = usize::from(args.nodes.nodes);
     if args.round_trips.is_some() && voters >= 3 {
         printout =

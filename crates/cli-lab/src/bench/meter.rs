@@ -1,7 +1,7 @@
 //! Measures the nodes' activity and resource usage over an interval.
 //!
-//! Most values are counters, which are read at the start and the end. Nodes have no counters for
-//! checkpoints and base files, so the status is polled for the newest ones.
+//! Most values are counters, which are read at the start and the end. Nodes don't count their
+//! checkpoints and base files, so this module polls each node's status to detect every new file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep};
 use super::nodes::STEP_TIMEOUT;
 use super::probe::StallProbe;
 
-/// Interval for polling a node's status for new checkpoints. It is shorter than writing a
-/// checkpoint takes, so that none is missed.
+/// Interval for polling a node's status for new checkpoints. Writing a checkpoint takes longer than
+/// this interval, so polling misses no checkpoint.
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Access to the nodes under test, which are either local processes or an existing cluster.

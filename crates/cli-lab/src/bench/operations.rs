@@ -34,7 +34,7 @@ use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
 use report::{LoadReport, Step};
 
-/// The options that all of these benchmarks have.
+/// The options shared by the benchmarks that repeat an operation, such as `jeton bench rotate`.
 #[derive(Debug, Clone, Args)]
 pub struct LoadArgs {
     /// The nodes.
@@ -108,15 +108,16 @@ pub struct Caller<I: Item> {
     tenant: Tenant,
     items: Vec<I>,
     completed: usize,
-    /// The first sequence number. It differs between callers, so that a mixed workload's callers
-    /// don't all choose the same operation at once.
+    /// The sequence number of this caller's first operation. In `jeton bench mixed`, that number
+    /// selects the operation. Each caller starts at a different number, so that they don't all run
+    /// the same operation at once.
     first_sequence: usize,
     state: I::CallerState,
 }
 
 impl<I: Item> Caller<I> {
-    /// Creates `callers` callers, and deals `items` out to them in the order of [`spread`]. Even a
-    /// short run then touches items from all parts of the set.
+    /// Creates `callers` callers, and distributes `items` among them in the scattered order of
+    /// [`spread`]. Even a short run then uses items from all parts of the list.
     pub fn distribute(tenants: &[Tenant], items: Vec<I>, callers: u32) -> Vec<Self> {
         let callers = callers as usize;
         let mut assigned: Vec<Self> = (0..callers)
@@ -181,7 +182,8 @@ impl LoadArgs {
         nodes::connect_tenants(cluster, self.connections, config).await
     }
 
-    /// Runs the load, step after step. Returns the items and the measurements.
+    /// Runs the benchmark at each configured concurrency or rate in turn. Returns the items and the
+    /// measurements.
     async fn measure<I: Item>(
         &self,
         cluster: &Cluster,

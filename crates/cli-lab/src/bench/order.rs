@@ -1,7 +1,8 @@
-//! An order that visits many items evenly, for runs that are too short to visit all.
+//! Orders a benchmark's items so that a run that is too short to use all of them still samples the
+//! whole set evenly.
 
-/// Returns a permutation of `0..count` in which every run of consecutive elements is spread evenly
-/// over the whole range.
+/// Returns the numbers `0..count` in a scattered order. Any contiguous part of the result is spread
+/// evenly over the whole range.
 pub fn spread(count: usize) -> impl Iterator<Item = usize> {
     // Stepping by `count` times 0.618 (the golden ratio) keeps the gaps between visited numbers
     // small. The step must be coprime with `count`, so that every number is visited.

@@ -235,8 +235,8 @@ impl Panel {
     }
 }
 
-/// Shifts sorted label positions down until they don't overlap, then up where they would leave the
-/// panel.
+/// Takes the sorted y coordinates of labels, and moves labels down until none overlap. If that
+/// pushes labels below `bottom`, moves them back up into the panel.
 fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
     for index in 1..heights.len() {
         heights[index] = heights[index].max(heights[index - 1] + LINE_HEIGHT);

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Detects stalls with a thread that wakes at a fixed interval, and records by how much it was late
-/// at most. The thread stops when this value is dropped.
+/// Detects stalls with a thread that should wake at a fixed interval, and records the longest delay
+/// of any wake-up. The thread stops when the probe is dropped.
 #[derive(Debug)]
 pub struct StallProbe {
     /// Dropping this sender stops the thread.

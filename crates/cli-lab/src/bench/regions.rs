@@ -77,7 +77,8 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     }
 
     let mut cluster = args.nodes.start_with_latency(Some(trips.clone())).await?;
-    // This call only creates the tenant; each region has its own client.
+    // Create the tenant, and discard the returned connection: each region connects with its own
+    // client.
     nodes::connect_tenants(&cluster, 1, |config| config).await?;
     make_leader(&cluster, leader).await?;
 
@@ -111,8 +112,8 @@ pub(super) fn centre(trips: &RoundTrips, nodes: usize) -> usize {
         let mut round_trips: Vec<Duration> =
             (0..nodes).map(|node| trips.between(*leader, node)).collect();
         round_trips.sort_unstable();
-        // A call waits for the round trip to the leader or for the leader's majority, whichever
-        // takes longer.
+        // A call's latency is the longer of two round trips: between its node and the leader, and
+        // between the leader and a majority of the nodes.
         round_trips.iter().map(|trip| round_trips[nodes / 2].max(*trip)).sum::<Duration>()
     };
     (0..nodes).min_by_key(total_latency).unwrap_or_default()
@@ -124,7 +125,7 @@ pub(super) async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
     let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
         let leader: &Client = cluster.client(cluster.leader(STEP_TIMEOUT).await?)?;
-        // The transfer fails until the target node has caught up.
+        // A leadership transfer fails until the target node has caught up, so it is retried.
         let transfer_result = leader.admin().transfer_leader(Some(id), STEP_TIMEOUT / 10).await;
         if transfer_result.is_ok() && cluster.leader(STEP_TIMEOUT).await? == node {
             return Ok(());
@@ -145,7 +146,7 @@ async fn simulate_users(region: &Region, rate: u32, time: Duration) -> Result<Ve
     let count = (time * rate).as_secs().div_ceil(CALLS.len() as u64);
     let visits = (0..count).map(async |_| {
         let number = random_seed()?;
-        // Start at a random point within the run.
+        // Each simulated user arrives at a random time during the run.
         sleep_until(started_at + time / 10_000 * (number % 10_000) as u32).await;
         region.simulate_user(&format!("{TENANT}-{number}-{}", random_seed()?)).await
     });

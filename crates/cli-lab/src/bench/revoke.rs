@@ -261,7 +261,7 @@ async fn check_families(tenant: &Tenant, result: &RunResult) -> Result<Findings>
         findings.record_outside(error?);
     }
 
-    // `verify_revoked` has caused one more refusal for each family.
+    // Add 1 per family for the refused rotation that `verify_revoked` has just attempted.
     findings.refused = result.inside.iter().map(|family| family.refused + 1).sum();
     findings.moved_in = result.outside.iter().filter(|family| family.moved_in).count() as u64;
     Ok(findings)

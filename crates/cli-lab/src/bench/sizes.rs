@@ -38,8 +38,8 @@ use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
 use report::{SizeReport, SizesReport};
 
-/// The interval over which the nodes' CPU usage is sampled. A node counts as idle below a fifth of
-/// a core; it never reaches zero, because leaders send heartbeats.
+/// The interval over which the nodes' CPU usage is sampled. A node counts as idle if it uses less
+/// than 20 % of a core. Its usage never reaches zero, because leaders send heartbeats.
 const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for waiting until all nodes are idle. The next measurement then starts anyway.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -117,7 +117,8 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
         clusters.push(SizedCluster::start_and_fill(&args, *families).await?);
     }
 
-    // Measure the sizes in turn, so that background load affects them alike.
+    // Measure each cluster size once per round, so that other load on the machine affects all sizes
+    // equally.
     for round in 1..=args.turns {
         for index in 0..clusters.len() {
             wait_until_idle(&clusters).await;

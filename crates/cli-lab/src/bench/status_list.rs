@@ -151,7 +151,8 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         .row("first list", format!("{:.2} s", rounded(first_fetch_s)))
         .row("list, nothing revoked", format!("{initial_bytes} B"))
         .row("list at the end", format!("{last_bytes} B"))
-        // Seconds from before a revocation until a fetched list contained it.
+        // For each kind of revocation: the seconds from sending it until a fetched status list
+        // contained it.
         .parts("shown", delays)
         .json("bytes_before", initial_bytes)
         .json("bytes", last_bytes)
@@ -200,7 +201,8 @@ async fn count_mismatches(
         let results = tenant.check_access(&claims, Consistency::Linearizable, STEP_TIMEOUT).await?;
 
         let results = results.value.into_iter().zip(tokens);
-        // A set bit means revoked, so it contradicts an active result.
+        // A set bit means "revoked". So a bit is incorrect if it is set for an active token, or
+        // clear for a denied token.
         let mismatches =
             results.filter(|(access, token)| (*access == Access::Active) == is_set(bits, token));
         Ok::<_, anyhow::Error>(mismatches.count())

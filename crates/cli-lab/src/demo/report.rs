@@ -6,8 +6,9 @@ use jeton_harness::workload::Drill;
 
 use jeton_cli_base::output::Printout;
 
-/// Returns whether every guarantee held, including those that the report has no counter for. A run
-/// also fails if some kind of event never happened, because it proves nothing about that event.
+/// Returns whether the demo has passed. Every guarantee must have held, even if the report doesn't
+/// list it. Every kind of event, such as token reuse, must also have happened at least once,
+/// because the run would otherwise prove nothing about that event.
 pub fn is_ok(drill: &Drill) -> bool {
     let everything_happened = drill.totals.covers_all_events() && drill.leader_kills > 0;
     drill.verdict.ok() && drill.digests_equal && everything_happened
@@ -26,7 +27,7 @@ pub fn printout(drill: &Drill) -> Printout {
         .labelled("replayed", "replayed, identical successor", totals.replayed)
         .labelled("reused", "thefts caught", totals.reused)
         .labelled("revoked", "revocations in force", totals.revoked)
-        // Acknowledged operations whose effect is missing.
+        // The number of writes that the cluster acknowledged, but then lost.
         .field("lost", verdict.count(Rule::Lost))
         // Tokens with two successors.
         .field("double_successors", verdict.count(Rule::DoubleSuccessor))
@@ -37,22 +38,24 @@ pub fn printout(drill: &Drill) -> Printout {
         .json("unavailable_ms", unavailable)
         .row("longest time without a write", format!("{unavailable} ms"))
         .labelled("codes", "codes redeemed", totals.codes)
-        // This count also includes codes that were redeemed by the wrong client.
+        // Besides codes that were redeemed twice, this counts codes that the wrong client redeemed.
         .labelled(
             "double_redemptions",
             "codes redeemed twice",
             verdict.count(Rule::DoubleRedemption),
         )
         .labelled("lock_grants", "locks granted", totals.grants)
-        // This count also includes locks whose fence did not increase.
+        // Besides locks with two holders at once, this counts locks whose fence did not increase
+        // for a new holder.
         .labelled("lock_overlaps", "locks held by two", verdict.count(Rule::LockOverlap))
         .labelled("stale_writes_refused", "writes with old fences refused", totals.stale_refused)
         .labelled("stale_writes", "such writes taken", verdict.count(Rule::StaleWrite))
         .labelled("view_denied", "denied by the local view", totals.denied)
-        // Time from a revocation's acknowledgement until the view denied access.
+        // The longest time between the acknowledgement of a revocation and the moment when the view
+        // denied the revoked token.
         .json("view_slowest_ms", slowest)
         .row("slowest of these", format!("{slowest} ms"))
-        // Revoked tokens that the view accepted although it reported itself as fresh.
+        // The number of revoked tokens that the view accepted while it claimed not to be stale.
         .labelled("view_wrong", "wrongly accepted by it", verdict.count(Rule::StaleView))
         .labelled("digests_equal", "digests equal on all nodes", drill.digests_equal)
         .json("ok", is_ok(drill))

@@ -47,7 +47,7 @@ impl View {
         }
     }
 
-    /// Returns how often [`View::update`] should be called.
+    /// Returns how often [`Self::update`] should be called.
     pub fn update_interval(&self) -> Duration {
         if self.is_terminal { TERMINAL_UPDATE_INTERVAL } else { PLAIN_UPDATE_INTERVAL }
     }
@@ -102,8 +102,8 @@ fn format_live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine])
         let _ = writeln!(text, "   {:<8} {:<10} {applied}", node.name, node.role);
     }
 
-    // Split the counts over two lines. If the terminal wrapped a long line, the line count for
-    // erasing it would be wrong.
+    // Split the counts over two lines, so that the terminal doesn't wrap them. After a wrapped
+    // line, the next update would erase too few lines.
     let [refreshes, others] = format_counts(totals, rate);
     format!("{text}{} {refreshes},\n{:9} {others}\n", format_elapsed(elapsed), "")
 }

@@ -163,8 +163,9 @@ async fn verify(
     let admin = connect::client(connection).await?.admin();
     let sources = source::resolve(connection, &admin, files).await?;
 
-    // Fetch the recorded length of each chain before reading the logs. Otherwise a line that is
-    // written in between would seem to be missing from its log.
+    // Fetch the number of lines that the cluster has recorded for each audit log, and only then
+    // read the logs. In the opposite order, a line that is written between the two steps would seem
+    // to be missing from its log.
     let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
 
     let mut source_names = Vec::new();
@@ -196,7 +197,8 @@ async fn verify(
         match (read.await, source) {
             (Ok(()), LogSource::Member(node, _)) => members.push(node),
             (Err(error), LogSource::Member(..)) => {
-                // Discard the partly read log, so that its end is not reported as removed.
+                // Discard the lines of the partly read log. Otherwise its unread lines would be
+                // reported as removed.
                 lines.truncate(first_index);
                 parsed_lines.retain(|(index, _)| *index < first_index);
                 unchecked.push(format!("{}: {error:#}", source_names[file]));
@@ -213,9 +215,9 @@ async fn verify(
         batch.iter().zip(genuine).for_each(|((index, _), genuine)| lines[*index].genuine = genuine);
     }
 
-    // Check a chain if its member's log was read, or if any line belongs to it. The latter covers
-    // logs given as files, and the lines of a replaced node at the start of its successor's log
-    // file.
+    // Check a node's MAC chain if the log was read from that node, or if any line that was read
+    // belongs to the chain. The second condition covers logs given as files. It also covers a
+    // replaced node, whose lines are at the start of the new node's log file.
     let was_read = |chain: &AuditChain| {
         members.contains(&chain.node) || lines.iter().any(|line| line.chain == Some(chain.chain))
     };
@@ -263,9 +265,9 @@ fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
         .json("what", fault.to_string())
 }
 
-/// Waits until the cluster has recorded every chain that occurs in `parsed_lines`, and adds the new
-/// ones to `chains`. This is needed because a node reports its chain only after writing the first
-/// lines. Gives up after [`LOG_DISCOVERY_TIMEOUT`].
+/// Waits until the cluster knows the MAC chain of every line in `parsed_lines`, and adds newly
+/// known chains to `chains`. The wait is needed because a node reports a new chain to the cluster
+/// only after writing its first lines. Gives up after [`LOG_DISCOVERY_TIMEOUT`].
 async fn wait_for_chains(
     parsed_lines: &[(usize, AuditLine)],
     chains: &mut Vec<AuditChain>,
@@ -280,8 +282,9 @@ async fn wait_for_chains(
         sleep(POLL_INTERVAL).await;
         for chain in admin.check_audit_lines(&[], connection.timeout).await?.1 {
             if chains.iter().all(|known| known.chain != chain.chain) {
-                // The cluster recorded this chain only after the verification began, and may count
-                // lines that were not read. Use length 0, so that none is reported as missing.
+                // The cluster learned of this log's MAC chain only after the verification began, so
+                // its line count may include lines written after the log was read. Use a count of
+                // 0, so that those lines aren't reported as missing.
                 chains.push(AuditChain { sequence: 0, ..chain });
             }
         }

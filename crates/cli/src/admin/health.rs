@@ -23,8 +23,8 @@ pub struct HealthArgs {
 /// Checks the readiness of the first endpoint only.
 pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
     let mut connection = args.connection;
-    // With the default endpoint, assume that this command shares the node's environment, and take
-    // the address and the TLS settings from there.
+    // If the endpoint is the default, assume that this command runs with the node's environment
+    // variables, and read the node's address and TLS settings from them.
     if connection.endpoints == [default_endpoint()] {
         if let Some(listen_address) =
             std::env::var(LISTEN_ENV_VAR).ok().and_then(|text| text.parse().ok())
@@ -43,9 +43,9 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
 
     let mut is_ready = client.admin().serves(connection.timeout).await?;
     let mut not_ready_reason = None;
-    // If the health check fails, fetch the node's status, which is more recent and includes the
-    // reason. If that fails too, for example for lack of permission, the health check's result is
-    // reported.
+    // If the health check fails, fetch the node's status, which is more recent and explains why the
+    // node isn't ready. If the status request fails too, for example for lack of permission, report
+    // the health check's result.
     if !is_ready && let Ok(status) = client.admin().status(connection.timeout).await {
         is_ready = status.not_ready.is_none();
         not_ready_reason = status.not_ready;
@@ -82,8 +82,8 @@ fn apply_node_tls(
     connection.tls = true;
     connection.tls_ca = file("JETON_CLIENT_TLS_AUTHORITIES").map(PathBuf::from);
     if let Some(certificate) = file("JETON_CLIENT_TLS_CERTIFICATE") {
-        // The expected name must be a concrete host name: skip URIs, and replace a wildcard with an
-        // arbitrary label.
+        // Choose the TLS server name from the names in the node's certificate. It must be a
+        // concrete host name, so skip URIs, and replace a wildcard with an arbitrary label.
         let mut names = jeton_pki::read_names(Path::new(&certificate))?.into_iter();
         connection.tls_name =
             names.find(|name| !name.contains("://")).map(|name| name.replacen('*', "node", 1));

@@ -38,7 +38,7 @@ impl KeyOptions {
             }
         }
 
-        // Expired keys would only take up space.
+        // Remove expired keys, which can no longer be used.
         keys.retain(|key| key.ends_at.is_none_or(|ends_at| ends_at > now));
 
         self.lifetime.map(|lifetime| add_duration(now, lifetime))
@@ -70,9 +70,9 @@ where
     Ok(result?)
 }
 
-/// Adds the new key or secret, which is the last of `keys`, to the printout of its owner. The
-/// printout shows either the key's `text`, which can't be retrieved later, or the path of the
-/// `file` that contains it.
+/// Adds a new API key or client secret to `owner`, the printout of its identity or OAuth client.
+/// The new key is the last of `keys`. The printout shows either the key's `text`, which can't be
+/// retrieved later, or the path of the `file` that contains the key.
 pub fn add_new_key(
     owner: Printout,
     keys: &[HeldKey],

@@ -64,11 +64,12 @@ pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
 async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<Printout> {
     let status = admin.status(timeout).await?;
 
-    // A node has no overview while it is starting, or if it runs an older release.
+    // The overview request fails while the node is starting, or if it runs an older release. Print
+    // only the status in that case.
     Ok(match admin.overview(timeout.min(WATCH_INTERVAL)).await {
         Ok(overview) => {
-            // If a member didn't respond, the overview request has waited for it. An election may
-            // have finished during that wait, so fetch the status again.
+            // If a member didn't respond, the overview request was delayed by waiting for that
+            // member. An election may have finished in the meantime, so fetch the status again.
             let has_waited = overview.members.iter().any(|member| !member.counted);
             let status = if has_waited { admin.status(timeout).await? } else { status };
             overview_printout(&status, &overview).and(status::printout(status).json_only())
@@ -122,8 +123,8 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
 
     let problems =
         status.problems.iter().map(|problem| ProblemReport::from(problem.clone()).sentence());
-    // The status lists an unresponsive member as a problem only after a few seconds. Add a note for
-    // each such member that so far only the overview shows.
+    // `status` reports an unresponsive member as a problem only after a few seconds. Add a note for
+    // each member that `overview` shows as unresponsive, but that `status` doesn't report yet.
     let unreported = overview.members.iter().filter(|member| {
         UNRESPONSIVE_STATES.contains(&&*member.state)
             && status

@@ -180,11 +180,12 @@ mod tests {
         let mut root = command();
         for example in EXAMPLES.split("\n\n") {
             let words = example[example.find("jeton ").expect(example)..].split_whitespace();
-            // Drop the shell syntax: pipes, redirections and line continuations.
+            // Keep only the `jeton` command: stop at a pipe or a redirection, and drop line
+            // continuations.
             let words =
                 words.take_while(|word| !["|", ">"].contains(word)).filter(|word| *word != "\\");
-            // `jeton profile set` checks that its files exist, so replace them with a file that
-            // does.
+            // `jeton profile set` checks that the files in its arguments exist, so replace the
+            // example's paths with an existing file.
             let words =
                 words.map(|word| if word.starts_with("ops/") { "Cargo.toml" } else { word });
             if let Err(error) =

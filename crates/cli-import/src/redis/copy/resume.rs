@@ -74,7 +74,8 @@ impl Copier<'_> {
         self.source.shards[shard].identity.as_ref().map(|id| hash(b"", &[id]))
     }
 
-    /// Restores the state of the page's keys from the journal.
+    /// Restores from the journal what earlier runs of the import knew about the keys in one page of
+    /// a Redis scan.
     pub(super) async fn restore_from_journal(
         &mut self,
         page: &Page,
@@ -96,8 +97,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Assigns an owner to each copy that was written before a `redis_subjects` rule matched it.
-    /// Uses `JETON.ADOPT`, which leaves the value unchanged.
+    /// Assigns an owner to each key that was copied before the tenant had a matching
+    /// `redis_subjects` rule. Uses `JETON.ADOPT`, which leaves the key's value unchanged.
     async fn adopt_copies(&mut self, journaled: &mut [(&Key, CopyRecord)]) -> Result<()> {
         let adopt_command = format!("JETON.ADOPT {}", self.previous_pass.1.0);
         let mut commands = Vec::new();
@@ -108,8 +109,8 @@ impl Copier<'_> {
                 && let Some(subject) = self.owners.subject(&key.name, value)
             {
                 commands.push(command(&adopt_command, &key.name));
-                // Record the user only if the value is unchanged. Otherwise the copy holds an older
-                // value, which may name no user.
+                // Record the user for the copy only if the value in Redis hasn't changed since it
+                // was copied. Otherwise the copy holds an older value, which may name no user.
                 let has_same_value = value_hash(key, value) == old.value;
                 updates.push((old, has_same_value.then(|| user_hash(&key.name, subject.as_str()))));
             }
@@ -142,11 +143,13 @@ impl Copier<'_> {
         let clock = self.journal.clock;
         let has_same_value = value == old.value;
 
-        // Trust changes in Redis only if it hasn't restarted since the copy, or with `--again`.
+        // A restart may have rolled Redis back to older data. So treat Redis as newer than the copy
+        // only if Redis hasn't restarted since the key was copied, or if `--again` is set.
         let is_source_trusted = self.recreates_copies
             || old.incarnation.is_some() && old.incarnation == self.incarnation(shard);
 
-        // Two runs never measure exactly the same expiry, so treat a small difference as no change.
+        // Expiry times are measured over the network, so two runs of the import never get exactly
+        // the same time. Treat a small difference as no change.
         let expiry = old.expiry.map(|time| clock.to_instant(time)).map(|old| {
             key.expiry
                 .filter(|new| old.max(*new) - old.min(*new) < SHORTEN_TOLERANCE)
@@ -163,8 +166,10 @@ impl Copier<'_> {
             ..self.initial_state(key, shard)
         };
 
-        // The `redis_subjects` rules now yield another user, and the copy wasn't adopted. Only
-        // rewriting the copy can set its owner; with `--again`, a value hash of 0 forces that.
+        // The value is unchanged, but the `redis_subjects` rules now find a different user in it,
+        // and `JETON.ADOPT` has not assigned the copy to that user. Only rewriting the copy can set
+        // its owner. With `--again`, force the rewrite by recording 0 as the value's hash, so that
+        // the value seems to have changed.
         if has_copy && has_same_value && subject_hash.is_some() && subject_hash != old.subject {
             counts.uncertain += u64::from(!self.recreates_copies);
             return Some(KnownKey {
@@ -178,8 +183,9 @@ impl Copier<'_> {
             return Some(restored);
         }
 
-        // The value differs, but Redis may have been rolled back. Apply the difference only if it
-        // removes the user, as a logout does.
+        // The value in Redis differs from the copy, but it may be older, because a restart can roll
+        // Redis back. Overwrite the copy only if the value in Redis no longer names a user, which
+        // indicates a logout.
         if has_copy {
             counts.uncertain += 1;
             let may_be_logout = old.subject.is_some() && subject_hash.is_none();
@@ -187,18 +193,20 @@ impl Copier<'_> {
             return Some(if may_be_logout { restored } else { unchanged });
         }
 
-        // From here on, the copy no longer exists in the cluster.
+        // In all remaining cases, the key's copy no longer exists in the cluster.
         if self.recreates_copies || old.stage == Stage::Deleted && is_source_trusted {
             return None;
         }
 
-        // The copy vanished before its expiry, so it was deleted or revoked in the cluster.
+        // The key disappeared from the cluster before its expiry time, so it must have been deleted
+        // or revoked there.
         if old.stage == Stage::Copied && has_same_value && !old.has_expired(clock.now()) {
             counts.ended += 1;
             return Some(restored);
         }
 
-        // It is unknown why the copy is gone. Copy the key again only if it can't be a session.
+        // It is unknown whether the copy has expired or was deleted by a logout. So that no logout
+        // is undone, copy the key again only if it can't be a session.
         self.may_be_session(subject_hash.or(old.subject)).then(|| {
             counts.uncertain += 1;
             KnownKey { existed_in_cluster: false, ..restored }

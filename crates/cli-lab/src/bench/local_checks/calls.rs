@@ -16,9 +16,11 @@ use crate::demo::random_seed;
 
 /// The subject whose access token and session are checked. It also serves as session id and `jti`.
 const USER: &str = "checked";
-/// The minimum number of logins, and the exact number of logouts, at each node per round.
+/// The number of logouts that each round measures at each node. A round measures at least as many
+/// logins.
 const LOGINS_PER_ROUND: usize = 4;
-/// The minimum duration of a round's login phase, so that fast logins yield more samples.
+/// The minimum time for which each round measures logins. Fast logins therefore yield more samples
+/// than slow ones.
 const LOGIN_PHASE_MIN: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,8 +113,8 @@ pub async fn time_checks(
     try_join_all(node_runs).await
 }
 
-/// Times logins, refreshes and logouts at each node. Logouts run last, so that their messages don't
-/// add to the latency of logins.
+/// Measures the latency of logins, refreshes and logouts at each node. Logouts run last, so that
+/// the traffic that they cause between nodes doesn't slow down the logins.
 pub async fn time_logins(nodes: &[Tenant]) -> Result<Vec<Vec<Sample>>> {
     let logged_in = try_join_all(nodes.iter().map(log_in_and_rotate)).await?;
     try_join_all(nodes.iter().zip(logged_in).map(|(tenant, (users, mut samples))| async move {

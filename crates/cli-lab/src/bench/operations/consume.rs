@@ -17,8 +17,8 @@ use jeton_cli_base::runtime::progress::UNLIMITED_PARTS;
 
 const RECORD_KIND: &str = "code";
 const RECORD_LIFETIME: Duration = Duration::from_secs(3_600);
-/// The setup creates records for this many times as long as the benchmark will consume them, so
-/// that they don't run out.
+/// The time spent creating records, as a multiple of the time for which the benchmark consumes
+/// them. It is above 1, so that the records don't run out.
 const SURPLUS_FACTOR: f64 = 1.5;
 
 /// Runs `jeton bench consume`.

@@ -1,4 +1,4 @@
-//! Acquires and releases uncontended locks, which takes two commands each.
+//! `jeton bench lock`: acquires and releases uncontended locks. Each cycle takes two commands.
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;

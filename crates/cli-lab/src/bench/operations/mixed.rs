@@ -79,7 +79,8 @@ impl Item for MixedItem {
                     ensure!(revoked.position.0 > 0, "a revocation has no position");
                     Ok(())
                 }
-                // Early in the run, the caller may not have created a family yet.
+                // Early in the run, the caller may not yet have created a family to revoke. Rotate
+                // a token instead.
                 None => self.0.rotate(tenant).await,
             },
             Operation::PutCode => {

@@ -1,5 +1,5 @@
-//! Reports the results of a load benchmark. Several steps form a curve of latency against
-//! throughput.
+//! Reports the results of a load benchmark. If the benchmark ran at several load levels, the
+//! results form a curve of latency against throughput.
 
 use anyhow::Result;
 
@@ -14,8 +14,8 @@ use jeton_cli_base::output::{Format, Json, Printout, or_dash};
 #[derive(Debug)]
 pub struct Step {
     pub in_flight: u32,
-    /// The requested operations per second, or `None` for a closed loop. `figures` has the achieved
-    /// rate.
+    /// The target rate in operations per second, or `None` if callers send as fast as they can. The
+    /// field `figures` contains the achieved rate.
     pub rate: Option<u32>,
     pub figures: LoadSummary,
 }

@@ -22,7 +22,7 @@ use jeton_cli_base::output::Printout;
 /// The client libraries' default timeout per call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The results of the calls that started at the beginning of an outage.
+/// The results of the calls that were sent just as the leader's region became unreachable.
 #[derive(Default)]
 pub struct OutageResults {
     /// The sorted latencies of the successful calls.
@@ -88,7 +88,7 @@ pub async fn measure(
 }
 
 impl OutageResults {
-    /// Adds the figures to the benchmark's result.
+    /// Adds the outage measurements to the benchmark's printout.
     pub fn add_to(&self, printout: Printout) -> Printout {
         let median = percentile(&self.latencies, 50);
         let longest = self.latencies.last().copied().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! The callers of `jeton bench revoke`, and what each records about its families.
+//! The callers of `jeton bench revoke`, and the responses that they record for each family.
 //!
-//! During the run, callers only record responses. These can be verified only after the revocation's
-//! position is known.
+//! The responses are verified after the run, because verifying them requires the revocation's
+//! position.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 
-/// After the revocation, one in this many rotations of the outside families uses an address inside
-/// the revoked range.
+/// After the revocation, every n-th rotation of a family from outside the revoked IP range uses an
+/// address inside that range, where n is this constant.
 const ROTATIONS_PER_MOVE: usize = 4;
 /// Delay between two requests of a caller that rotates families inside the revoked range.
 const INSIDE_ROTATION_DELAY: Duration = Duration::from_millis(10);
@@ -76,7 +76,7 @@ impl RunState {
     }
 }
 
-/// A caller's record of one family.
+/// The state of one family, as the benchmark's caller has observed it.
 #[derive(Debug)]
 pub struct Family {
     token: RefreshToken,
@@ -94,7 +94,7 @@ pub struct Family {
 }
 
 impl Family {
-    /// Creates the record of a family whose first token has just been issued.
+    /// Starts tracking a family whose first token has just been issued.
     pub fn new(issued: Issued) -> Self {
         Self {
             token: issued.token,
@@ -151,7 +151,7 @@ pub struct Sample {
     pub latency: Duration,
 }
 
-/// The results of a caller.
+/// One caller's families and timed rotations at the end of the run.
 #[derive(Debug)]
 pub struct Rotations {
     /// The caller's families.

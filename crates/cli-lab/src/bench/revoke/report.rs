@@ -19,11 +19,11 @@ const PRINTED_ERRORS_MAX: usize = 10;
 pub struct Timeline {
     /// The measurement began.
     pub measurement_start: Duration,
-    /// The revocation was sent.
+    /// When the revocation request was sent.
     pub requested_at: Duration,
-    /// The revocation was acknowledged.
+    /// When the cluster acknowledged the revocation.
     pub acknowledged_at: Duration,
-    /// The benchmark saw that the sweep had finished.
+    /// When the benchmark saw that the revocation's sweep had finished.
     pub swept_at: Duration,
     /// The measurement ended.
     pub end: Duration,
@@ -34,8 +34,8 @@ pub struct Timeline {
 pub struct Findings {
     /// Number of responses that reported a family as revoked.
     pub refused: u64,
-    /// The number of families that were rotated from inside the revoked range only after the
-    /// revocation, and must stay active.
+    /// The number of families that first used an address in the revoked IP range after the
+    /// revocation. These families must stay active.
     pub moved_in: u64,
     /// The number of families inside the revoked range that escaped the revocation.
     wrongly_active: u64,
@@ -145,7 +145,8 @@ pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> 
     let Timeline { measurement_start, requested_at, acknowledged_at, swept_at, end } =
         result.timeline;
     let before = Window::new(&samples, measurement_start, requested_at)?;
-    // "During" lasts from the revocation request until the end of its sweep.
+    // The `during` window starts at the revocation request, and ends when the revocation's sweep
+    // finishes.
     let during = Window::new(&samples, requested_at, swept_at)?;
     let after = Window::new(&samples, swept_at, end)?;
     let during_per_before = rounded_ratio(during.rotations_per_s, before.rotations_per_s);
@@ -214,7 +215,7 @@ mod tests {
              \"max_us\":3,\"longest_gap_ms\":40.0}"
         );
 
-        // A gap at the start or the end of the window counts too.
+        // The time before the window's first rotation, or after its last, also counts as a gap.
         let from = Duration::from_millis(61);
         let to = Duration::from_millis(200);
         assert_eq!(Window::new(&samples, from, to).unwrap().longest_gap_ms, 100.0);

@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep};
 use crate::bench::nodes::STEP_TIMEOUT;
 use jeton_cli_base::output::print_stderr;
 
-/// Timeout for a restarted or new node to become ready. After it, the benchmark reports no time for
-/// that step, and continues.
+/// Timeout for a restarted or new node to become ready. If it elapses, the benchmark reports no
+/// duration for the restart or join, and continues.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Delay between attempts to add a node that may not be listening yet.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(25);

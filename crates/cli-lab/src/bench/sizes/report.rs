@@ -8,7 +8,7 @@ use crate::bench::report::{LoadSummary, as_f64, rounded_ratio};
 use jeton_cli_base::output::numbers::format_number;
 use jeton_cli_base::output::{Json, Printout, or_dash};
 
-/// The results for all sizes.
+/// The results of `jeton bench sizes`, for each number of families.
 #[derive(Debug)]
 pub struct SizesReport {
     /// One result for each size, in the requested order.
@@ -23,13 +23,13 @@ pub struct SizesReport {
 pub struct SizeReport {
     /// How many families were created.
     pub families: u64,
-    /// The measurement of creating all families.
+    /// The throughput, latencies and resource usage while the families were created.
     pub created: LoadSummary,
-    /// The creation rate during the last tenth of the families.
+    /// The number of families created per second, measured over the last 10 % of the families.
     pub created_last_tenth_per_s: f64,
-    /// The measurements of rotations, at least one.
+    /// The results of each round of the rotation benchmark. There is at least one round.
     pub rounds: Vec<LoadSummary>,
-    /// The measurements at a steady rate, if `--rate` was given.
+    /// The results of each round of rotations at a fixed request rate. Empty without `--rate`.
     pub steady_rounds: Vec<LoadSummary>,
     /// The nodes' memory and disk.
     pub footprint: Footprint,
@@ -70,8 +70,8 @@ impl SizeReport {
         ))
     }
 
-    /// Returns the fewest files that any node wrote over all rounds. `counts` selects checkpoints
-    /// or base files.
+    /// Sums the files that each node wrote over all rounds, and returns the smallest sum. `counts`
+    /// selects whether checkpoints or base files are counted.
     fn min_file_count(&self, counts: fn(&LoadSummary) -> &Vec<u32>) -> u32 {
         let nodes = self.rounds.first().map_or(0, |round| counts(round).len());
         let node_total = |node: usize| self.rounds.iter().map(|round| counts(round)[node]).sum();
@@ -162,7 +162,7 @@ impl SizesReport {
             .json("durability", &*self.durability)
     }
 
-    /// Draws speed, memory, disk and recovery against size.
+    /// Plots speed, memory, disk space and recovery time against the number of families.
     pub fn plot(&self) -> Plot {
         let line = |name, value: fn(&SizeReport) -> Option<f64>| {
             let points =

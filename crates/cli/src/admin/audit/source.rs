@@ -101,7 +101,8 @@ impl LogSource {
             Self::Member(_, address) => {
                 let admin = connect::client(&connection.with_endpoint(address)).await?.admin();
                 let mut chunks = match admin.audit_log(connection.timeout).await {
-                    // Keep only the reason: the caller's message already names the node.
+                    // Keep only the error's cause, because the calling function adds the node's
+                    // name to the message.
                     Err(Error::Unavailable { why }) => {
                         bail!("{}", why.split_once(": ").map_or(&*why, |(_, reason)| reason))
                     }
@@ -137,8 +138,8 @@ pub struct ParsedLine {
     pub sequence: Option<u64>,
     /// The MAC of the previous line.
     pub previous_mac: Option<Mac>,
-    /// If this line records that retention has deleted old lines, the sequence number of the last
-    /// deleted line.
+    /// The sequence number of the last line that the node has deleted under its retention settings.
+    /// `None` unless this line reports such a deletion.
     pub removed_through: Option<u64>,
 }
 
@@ -172,8 +173,8 @@ impl ParsedLine {
         let previous_mac =
             fields.after.and_then(|previous_mac| hex::decode_array(&previous_mac)).map(Mac);
 
-        // A caller can't fake a removal by calling a method of this name: nodes refuse such a call,
-        // so its outcome is never "success".
+        // Require the outcome "success". A caller could get a line with this action logged by
+        // calling a method named `RemoveAuditLines`, but nodes always refuse such a call.
         let is_removal = fields.action.as_deref() == Some("RemoveAuditLines")
             && fields.outcome.as_deref() == Some("success");
         let removed_through =

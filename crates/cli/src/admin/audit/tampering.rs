@@ -24,10 +24,11 @@ pub struct LogLine {
     /// The MAC of this line. `previous_mac` is the MAC that this line records for its predecessor.
     pub mac: Option<Mac>,
     pub previous_mac: Option<Mac>,
-    /// If this line reports that the node has deleted old lines: the sequence number of the last
-    /// deleted line.
+    /// The sequence number of the last line that the node has deleted from its log. `None` unless
+    /// this line reports such a deletion.
     pub removed_up_to: Option<u64>,
-    /// Whether a node wrote the line exactly like this.
+    /// Whether the line's MAC is valid, which proves that a node wrote the line and nobody has
+    /// changed it.
     pub genuine: bool,
 }
 
@@ -43,9 +44,9 @@ pub enum Fault {
     Inserted { location: Location },
     /// The line with this sequence number is duplicated or out of order.
     Repeated { location: Location, sequence: u64 },
-    /// A node wrote two different lines with this sequence number, and the MAC chain continues from
-    /// the other line. That happens if the log was truncated, and the node then used the number
-    /// again.
+    /// A node wrote two different lines with this sequence number, and the line at `location` is
+    /// not the version from which the MAC chain continues. That happens if the log was truncated,
+    /// and the node then used the number again.
     Rewritten { location: Location, sequence: u64 },
     /// The lines with the sequence numbers `first..=last` are missing from the log of `node`.
     Missing { node: u64, first: u64, last: u64 },
@@ -141,7 +142,8 @@ impl<'l> LineRun<'l> {
         Self { first_sequence: first_genuine.or(lowest_claimed).unwrap_or(u64::MAX), lines }
     }
 
-    /// Splits lines into increasing runs, because files may have been concatenated out of order.
+    /// Splits lines into runs with increasing sequence numbers. There can be several runs, because
+    /// log files may have been concatenated out of order.
     fn split(lines: Vec<&'l LogLine>) -> Vec<Self> {
         let mut runs = Vec::new();
         let mut run = Vec::new();
@@ -171,8 +173,9 @@ pub fn find_faults(
     let mut logs: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
     let mut faults = Vec::new();
 
-    // Group the lines by chain. A forged line may name any chain, so it is assigned to the chain of
-    // the genuine line before it.
+    // Group the lines by MAC chain, that is, by the log that they belong to. The chain id in a
+    // forged line can't be trusted, so assign such a line to the chain of the preceding genuine
+    // line.
     for file in lines.chunk_by(|one, other| one.file == other.file) {
         let first_genuine_chain = file.iter().find(|line| line.genuine).and_then(|line| line.chain);
         let mut current_chain =
@@ -201,8 +204,8 @@ pub fn find_faults(
         runs.sort_by_key(|run| run.first_sequence);
         let first_sequence = runs.first().map_or(1, |run| run.first_sequence);
 
-        // If a genuine line reports that the node has deleted old lines, those lines may be absent.
-        // They may also still exist, and are then checked as well.
+        // If a genuine line reports that the node has deleted old lines, don't report the old lines
+        // as missing. If they still exist, check them like any other line.
         let genuine_lines = runs.iter().flat_map(|run| &run.lines).filter(|line| line.genuine);
         let last_removed = genuine_lines.filter_map(|line| line.removed_up_to).max().unwrap_or(0);
         let next_sequence = if allow_missing_prefix {
@@ -222,11 +225,13 @@ pub fn find_faults(
             checker.check_line(line);
         }
 
-        // Report the lines that the cluster has recorded beyond the end of this log.
+        // If the cluster has recorded more lines than this log contains, report the lines that are
+        // missing at the end.
         checker.report_gaps((chain.sequence + 1).max(checker.next_sequence), true);
     }
 
-    // The remaining lines name chains that the cluster doesn't know, so no node wrote them.
+    // The remaining lines claim to belong to audit logs that the cluster has never recorded, so
+    // report them as inserted.
     for line in logs.into_values().flatten().flat_map(|run| run.lines) {
         faults.push(Fault::Inserted { location: (line.file, line.line_number) });
     }
@@ -241,7 +246,8 @@ struct ChainCheck<'f> {
     next_sequence: u64,
     /// The last genuine line.
     last_genuine: Option<LogLine>,
-    /// The forged lines seen since the last genuine line. They are not classified yet.
+    /// The forged lines seen since the last genuine line. It is not yet decided whether they were
+    /// changed or inserted.
     forged_lines: VecDeque<LogLine>,
     faults: &'f mut Vec<Fault>,
 }
@@ -260,8 +266,8 @@ impl ChainCheck<'_> {
         self.report_gaps(sequence, false);
         self.next_sequence = sequence + 1;
 
-        // Each line records the MAC of its predecessor. A mismatch between two genuine lines means
-        // that the node wrote a second version of the predecessor.
+        // Each line records the MAC of the preceding line. If both lines are genuine and that MAC
+        // doesn't match, the node must have written two versions of the preceding line.
         let is_predecessor = |before: &LogLine| before.sequence == Some(sequence - 1);
         if let Some(predecessor) = self.last_genuine.filter(is_predecessor)
             && predecessor.mac != line.previous_mac
@@ -269,7 +275,8 @@ impl ChainCheck<'_> {
             self.report_rewritten(&predecessor);
         }
 
-        // The cluster stores the MAC of the last line that it knows, which allows the same check.
+        // The cluster stores the MAC of the last line that the node reported. If this line has the
+        // same sequence number but another MAC, the node wrote two versions of it.
         if sequence == self.chain.sequence && line.mac != Some(self.chain.code) {
             self.report_rewritten(line);
         }
@@ -283,9 +290,12 @@ impl ChainCheck<'_> {
         self.faults.push(Fault::Rewritten { location, sequence });
     }
 
-    /// Reports each sequence number that is still expected before `end`: as changed if a forged
-    /// line takes its place, otherwise as missing. Reports the remaining forged lines as inserted.
-    /// If `at_end` is set, no genuine line follows, so missing lines are reported as a truncation.
+    /// Reports a fault for each sequence number in `next_sequence..end`, for which the log has no
+    /// genuine line. The line counts as changed if a forged line takes its place, and otherwise as
+    /// missing. Leftover forged lines count as inserted.
+    ///
+    /// `at_end` means that no genuine line follows. Missing lines are then reported as a
+    /// truncation.
     fn report_gaps(&mut self, end: u64, at_end: bool) {
         let mut gap: Option<(u64, u64)> = None;
         let node = self.chain.node;
@@ -300,8 +310,9 @@ impl ChainCheck<'_> {
         };
 
         while self.next_sequence < end && !self.forged_lines.is_empty() {
-            // A changed line usually still has its sequence number, so prefer such a line.
-            // Otherwise take a line that doesn't claim any other number in this gap.
+            // Find the forged line that replaces the expected line. A changed line usually keeps
+            // its sequence number, so prefer a line with the expected number. Otherwise take a line
+            // that doesn't claim another of the missing numbers.
             let matching =
                 self.forged_lines.iter().position(|line| line.sequence == Some(self.next_sequence));
             let unnumbered = self.forged_lines.iter().position(|line| {
@@ -320,7 +331,8 @@ impl ChainCheck<'_> {
             }
         }
 
-        // No forged lines are left to account for the remaining numbers.
+        // No forged lines are left that could be changed versions of the remaining lines, so those
+        // lines are missing.
         if self.next_sequence < end {
             gap = Some((gap.map_or(self.next_sequence, |(first, _)| first), end - 1));
             self.next_sequence = end;
@@ -462,7 +474,8 @@ mod tests {
         assert_eq!(faults_with_prefix_option("7 8 9", 9, true), [""; 0]);
         assert_eq!(faults_with_prefix_option("7 9", 9, true), ["MISSING 8-8"]);
 
-        // A missing prefix is also accepted if a genuine line reports that the node has deleted it.
+        // The log's first lines may also be missing if a genuine line reports that the node has
+        // deleted them.
         assert_eq!(faults_in("6 7-5 8", 8), [""; 0]);
         assert_eq!(
             faults_in("4 5 6 7-5 8", 8),

@@ -23,7 +23,8 @@ use jeton_cli_base::output::{Format, Printout};
 pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::Result<Exit> {
     let (_, check_report) = check::check_endpoints(connection).await;
 
-    // Add the addresses of all members, as the first endpoint that responds reports them.
+    // Fetch the member list from the first endpoint that responds, and add every member's address
+    // to the endpoints.
     let mut endpoints = connection.endpoints.clone();
     for endpoint in &connection.endpoints {
         let Ok(status) = connect::status(&connection.with_endpoint(endpoint)).await else {

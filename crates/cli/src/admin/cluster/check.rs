@@ -78,8 +78,8 @@ async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus
         Ok(result) => result.map_err(|error| {
             let denied = matches!(error.downcast_ref(), Some(jeton_client::Error::Denied { .. }));
             let reason = match error.downcast_ref() {
-                // Use only the cause. The full message would claim that no node is reachable,
-                // although only this node was queried.
+                // Report only the error's cause. Its full message would claim that no node is
+                // reachable, although only one node was queried.
                 Some(jeton_client::Error::Unavailable { why }) => why.clone(),
                 _ => format!("{error:#}"),
             };
@@ -105,7 +105,8 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         }
     }
 
-    // Prefer ready nodes, then the leader, then nodes that know a leader, then the latest term.
+    // Sort the most reliable status first: prefer ready nodes, then the leader, then nodes that
+    // know a leader, then the latest term.
     reachable.sort_by_key(|(_, status)| {
         let is_leader = status.leader_id == Some(status.node_id);
         let knows_leader = status.leader_id.is_some();
@@ -113,7 +114,8 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
     });
     let mut reachable = reachable.into_iter();
     let Some((endpoint, best_status)) = reachable.next() else {
-        // A node that denies access is running, but this caller can't determine its health.
+        // If a node denies access, the node is running, but this command can't determine its
+        // health.
         let check_status = if failures.iter().any(|(_, failure)| failure.denied) {
             CheckStatus::Unknown
         } else {
@@ -125,7 +127,8 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         return (check_status, problems.collect(), String::new());
     };
 
-    // Collect the problems of the other endpoints that the best status doesn't report itself.
+    // Collect the problems of the other endpoints, except for problems that `best_status` already
+    // reports.
     let is_ready = best_status.not_ready.is_none();
     let is_reported_silent = |endpoint: &String| {
         let mut silent = best_status.members.iter().filter(|member| member.silent.is_some());
@@ -140,9 +143,9 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
                 String::new(),
             );
         }
-        // If the selected node is ready, its status covers the problems of the whole cluster.
-        // Another node that is not ready therefore has a local problem or is stopping, which is
-        // added as a warning.
+        // If the node that returned `best_status` is ready, that status lists all cluster-wide
+        // problems. So if another node is not ready, it has a local problem or is stopping. Report
+        // that only as a warning.
         if is_ready && let Some(reason) = status.not_ready {
             let node_problem = status.problems.into_iter().next().map(ProblemReport::from);
             other_endpoint_problems.push(not_ready_problem(
@@ -176,7 +179,8 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
     if let Some(lost_majority) = leaderless_problem.and_then(|_| {
         lost_majority_problem(&endpoint, &best_status.members, &unreachable_endpoints)
     }) {
-        // Drop the problems that the lost quorum causes: their remedies require a quorum.
+        // Omit the problems that are only symptoms of the lost majority. The advice for them can't
+        // be followed without a majority.
         node_problems.retain(|problem| !is_leaderless(problem) && problem.kind != "member_silent");
         problems.push(lost_majority);
     } else if let Some(reason) = best_status.not_ready {
@@ -218,12 +222,12 @@ fn no_leader_problem() -> ProblemReport {
 /// The problem kinds that a node reports if it knows no leader with a quorum.
 const LEADERLESS_KINDS: [&str; 4] = ["leader_silent", "leader_alone", "no_leader", "no_majority"];
 
-/// Builds the report for a node that can't reach a quorum, listing the voters that don't respond to
-/// it. Returns `None` if a majority does respond.
+/// Builds the report for a node that can't reach a majority, and lists the voters that don't
+/// respond to the node. Returns `None` if a majority does respond.
 ///
 /// The node can't distinguish a stopped voter from a network partition. So the advice depends on
-/// whether those voters are in `unreachable_endpoints`, which didn't respond to this command
-/// either.
+/// whether this command could reach those voters itself; `unreachable_endpoints` lists the
+/// endpoints that it could not reach.
 fn lost_majority_problem(
     endpoint: &str,
     members: &[Member],
@@ -260,7 +264,8 @@ fn cluster_mismatch_problem(endpoint: &str, other_endpoint: &str) -> ProblemRepo
     ProblemReport::new("WARNING", "other_cluster", what, advice)
 }
 
-/// Prefixes a node's own problem with the statement that its endpoint is not ready.
+/// Returns `problem` with the given severity, and with "ENDPOINT is not ready: " in front of its
+/// description.
 fn not_ready_problem(
     severity: &'static str,
     endpoint: &str,

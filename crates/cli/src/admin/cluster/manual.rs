@@ -1,6 +1,7 @@
 //! Finds the part of the manual that explains a problem and its remedy.
 
-/// The page that lists all problems: the fallback for kinds that only a newer node knows.
+/// The manual page that lists all problems. It is used for an unknown kind of problem, which a node
+/// of a newer release may report.
 const PROBLEM_LIST_PAGE: &str = "docs/reference/health.md#problems";
 
 /// Returns the page for a kind of problem.

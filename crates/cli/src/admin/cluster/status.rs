@@ -249,7 +249,7 @@ pub fn capitalized(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-/// Formats a running cluster as a table of members, followed by notes.
+/// Formats the status of a running cluster as a table of members, followed by notes.
 fn member_table(status: &ClusterStatus) -> Printout {
     let headings = [
         "NODE",
@@ -282,7 +282,8 @@ fn member_table(status: &ClusterStatus) -> Printout {
             ])
         });
 
-    // The problem that makes the node unready gets its own note, and must not be listed twice.
+    // Separate the problem that keeps the node from being ready. It is printed in a note of its
+    // own, and must not appear again among the other problems.
     let (readiness_problems, other_problems): (Vec<_>, Vec<_>) = status
         .problems
         .iter()
