@@ -21,9 +21,10 @@ use tonic::Code;
 
 /// A request of up to this many bytes needs no reservation.
 pub const SMALL_REQUEST_BYTES: usize = 64 * 1024;
-/// The number of equal shares into which the memory is divided. A caller may use one share.
+/// The pool of request memory is divided by this number to get the most that one caller may use.
 const SHARE_COUNT: u32 = 3;
-/// The minimum size of a caller's share, as a number of requests of the maximum size.
+/// The minimum number of maximum-size requests that must fit into the memory that one caller may
+/// use.
 const SHARE_REQUESTS_MIN: usize = 8;
 /// How long a request waits for free memory.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,8 +43,9 @@ fn to_kib(bytes: usize) -> u32 {
 }
 
 impl RequestMemory {
-    /// Creates a memory pool of about `bytes`. The pool is enlarged if a caller's share would
-    /// otherwise hold fewer than `SHARE_REQUESTS_MIN` requests of `request_bytes_max`.
+    /// Creates a memory pool of about `bytes`, of which each caller may use a fixed fraction. If
+    /// necessary, the pool is enlarged until that fraction holds `SHARE_REQUESTS_MIN` requests of
+    /// the size `request_bytes_max`.
     pub fn new(bytes: usize, request_bytes_max: usize) -> Self {
         let share =
             (to_kib(bytes) / SHARE_COUNT).max(to_kib(request_bytes_max * SHARE_REQUESTS_MIN));

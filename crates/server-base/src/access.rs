@@ -72,8 +72,8 @@ pub struct Caller {
     is_relay: bool,
     /// The OAuth client that an endpoint has authenticated.
     client: Option<AuthenticatedClient>,
-    /// Whether the request revokes access. If so, the higher limits for revocations apply to all of
-    /// its operations.
+    /// Whether the caller's request is a revocation. If so, every operation of the request is
+    /// admitted under the higher rate limits that apply to revocations.
     pub(crate) is_revocation: bool,
     pub remote: Arc<Remote>,
     pub(crate) trace: Option<Trace>,
@@ -85,7 +85,8 @@ pub struct Caller {
 /// would visit the state of every thread on each update and on drop.
 #[derive(Default)]
 struct CachedIdentity {
-    /// The leader's latest response about this caller. It is used only while this node lags.
+    /// The caller's identity as the leader last reported it. It is used only while this node lags
+    /// behind the log.
     from_leader: Option<LeaderResponse>,
     /// The result of the last lookup, or `None` if the identity must be looked up again.
     resolved: Option<Result<CallerIdentity, Failure>>,
@@ -298,8 +299,9 @@ impl Access {
         }
     }
 
-    /// Checks against this node's current state that a caller may call a method in `tenant`.
-    /// Without a `tenant`, a per-tenant method needs a grant in any tenant.
+    /// Checks against this node's current state that a caller may call a method in `tenant`. If
+    /// `tenant` is `None` and the method needs a role in a tenant, the role in any one tenant is
+    /// enough.
     pub fn check(
         &self,
         path: &str,
@@ -349,9 +351,9 @@ impl Access {
         catch_up_result.and(result)
     }
 
-    /// Decides whether a caller may call a method, and writes a refusal to the audit log. Unlike
-    /// [`Access::check`], it waits for this node to catch up before it refuses credentials, because
-    /// the identity may just have been created.
+    /// Decides whether a caller may call a method. If not, writes the refusal to the audit log.
+    /// Unlike [`Access::check`], it waits for this node to catch up before it refuses credentials,
+    /// because the caller's identity may just have been created.
     pub async fn authorize(
         &self,
         path: &str,
@@ -363,8 +365,8 @@ impl Access {
         // stale.
         caller.invalidate_identity();
 
-        // Enforce a minimum deadline. With a short one, a caller could abort the check before the
-        // refusal is logged, and so guess API keys unnoticed.
+        // Extend a short deadline to `CATCH_UP_TIMEOUT`. Otherwise a caller could make the check
+        // time out before its refusal is logged, and so guess API keys unnoticed.
         let deadline = deadline.max(Instant::now() + CATCH_UP_TIMEOUT);
 
         let result = match self.check(path, caller, tenant) {
@@ -373,8 +375,8 @@ impl Access {
             local_result => match self.refresh_identity(caller, deadline).await {
                 Ok(()) => self.check(path, caller, tenant),
                 Err(failure) => {
-                    // The identity could not be refreshed. Accept the caller if the local state
-                    // permits the call.
+                    // This node could not bring the caller's identity up to date. Accept the caller
+                    // anyway if this node's possibly stale state permits the call.
                     let Err(local_failure) = local_result else { return Ok(()) };
                     if local_failure.code == Code::Unauthenticated {
                         self.throttle_failed_login(caller).await;
@@ -406,9 +408,11 @@ impl Access {
         !self.node().is_some_and(Node::lags) || caller.is_preauthorized() || caller.is_anonymous()
     }
 
-    /// Brings the caller's identity up to date with all acknowledged writes, by a read barrier or,
-    /// if this node lags, by a request to the leader. Does nothing before the node has started,
-    /// when only the operators from the settings are known.
+    /// Brings the caller's identity up to date with all acknowledged writes. It waits for a read
+    /// barrier or, if this node lags, requests the identity from the leader.
+    ///
+    /// Does nothing until the node has started, because the only identities before that are the
+    /// operators named in the settings.
     pub(crate) async fn refresh_identity(
         &self,
         caller: &Caller,
@@ -432,7 +436,7 @@ impl Access {
                 caller.identity.lock().from_leader = Some(from_leader);
                 Ok(())
             }
-            // The node won't catch up soon, so use its current state.
+            // This node lags and won't catch up soon, so don't wait for it. Use its current state.
             None if node.lags() => catch_up(node, Instant::now()).await.map(drop),
             None => catch_up(node, deadline).await.map(drop),
         };

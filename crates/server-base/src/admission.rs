@@ -135,9 +135,9 @@ impl Admission {
         Ok(Permit::new(requester.caller_id(), limit_guard, entry))
     }
 
-    /// Makes a final decision on an action. Unlike [`Admission::admit`], it looks up the caller's
-    /// identity again, waits for this node to catch up before it refuses the caller, and writes
-    /// that refusal to the audit log.
+    /// Admits or denies an action definitively. Unlike [`Admission::admit`], it looks up the
+    /// caller's identity again, and waits for this node to catch up before it refuses the caller. A
+    /// refusal of the caller is written to the audit log.
     pub async fn admit_after_catch_up(
         &self,
         caller: &Arc<Caller>,
@@ -169,15 +169,17 @@ impl Admission {
         self.access.check(action.method, caller, tenant.as_ref())
     }
 
-    /// Fails if this node's cluster is an accidental duplicate, formed while an older cluster
-    /// exists. The logins are stored in the older cluster, so a logout here would have no effect.
+    /// Fails if this node belongs to a second cluster that was formed by accident while the
+    /// original cluster still exists. The logins are stored in the original cluster, so a logout on
+    /// this node would have no effect.
     pub fn check_cluster(&self) -> Result<(), Failure> {
         self.node.duplicate_cluster_reason().map_or(Ok(()), |message| {
             Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message))
         })
     }
 
-    /// Fails once the node is draining. Used for commands without a caller, such as Redis' `INFO`.
+    /// Fails if the node is draining, that is, refusing new work before it shuts down. Used for
+    /// commands that skip the other admission checks, such as Redis' `INFO`.
     pub fn check_not_draining(&self) -> Result<(), Failure> {
         if self.is_draining() {
             Err(failures::shutting_down().leader(failures::leader_address(&self.node)))

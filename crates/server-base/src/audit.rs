@@ -155,9 +155,11 @@ impl Audit {
         if is_failing { Err(unwritable_failure()) } else { Ok(()) }
     }
 
-    /// Writes a line, and returns whether it has reached the disk. Until the node belongs to a
-    /// cluster, lines are buffered in memory and this function returns `true` at once. Otherwise
-    /// the call that forms the cluster would wait forever for its own line.
+    /// Writes an audit line, and returns whether the line has reached the disk.
+    ///
+    /// Until the node belongs to a cluster, lines are only buffered in memory, and this function
+    /// returns `true` at once. If it waited, the call that forms the cluster would deadlock on its
+    /// own audit line.
     async fn write(&self, event: &AuditEvent<'_>) -> bool {
         match &self.writer {
             Some(writer) if self.node_id.get().is_some() => {
@@ -206,7 +208,7 @@ impl Audit {
     /// Stores the sequence number and MAC of the log's last line in the cluster once a second, for
     /// as long as the node runs.
     pub async fn run_reporter(self: Arc<Self>, node: Node) {
-        // No other code sets the cell.
+        // Setting the node id can't fail, because no other code sets it.
         let _ = self.node_id.set(node.id());
 
         // Start the writer, and pass it the last line that the cluster has recorded for this log.
@@ -225,8 +227,8 @@ impl Audit {
         while let Some(writer) = &self.writer {
             sleep(REPORT_INTERVAL).await;
 
-            // Called for its side effect: if the log is failing, the writer tries again. Callers
-            // are thus no longer refused once the disk has been repaired.
+            // `is_failing` is called for its side effect: after a write error, it makes the writer
+            // thread retry. The node thus stops refusing audited calls once the disk works again.
             writer.is_failing();
             self.flush_aggregated();
             reported_sequence = self.report_last_line(&node, reported_sequence).await;
@@ -259,8 +261,8 @@ impl Audit {
 
         match node.propose(command, Instant::now() + REPORT_INTERVAL).await {
             Ok(reply) if reply.outcome.is_ok() => sequence,
-            // The report is retried in the next interval. It can fail while some members of the
-            // cluster still run an older release.
+            // The cluster may refuse to record the last audit line while some members still run an
+            // older release. The next interval tries again.
             Ok(reply) => {
                 debug!(outcome = ?reply.outcome, "the last audit line is not recorded in the \
                                                   cluster yet");

@@ -27,7 +27,8 @@ pub use transport::{Transport, read_excerpt};
 
 /// Timeout for a receiver's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for reading a body that is only discarded, so that its connection can be reused.
+/// Timeout for reading and discarding a response body. The body is read only so that the connection
+/// can be reused.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends requests to allowed hosts.
@@ -280,7 +281,7 @@ mod tests {
         let url = format!("http://{}/", listener.local_addr().unwrap());
         tokio::spawn(async move {
             let (mut connection, _) = listener.accept().await.unwrap();
-            // A second connection would be refused.
+            // Close the listener, so that the test fails if the client opens a second connection.
             drop(listener);
             while let Ok(byte) = connection.read_u8().await {
                 // "!" is the request's body, so the request is complete.

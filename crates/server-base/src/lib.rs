@@ -24,7 +24,7 @@ pub mod connections;
 pub mod logins;
 pub mod traces;
 
-// Metrics of the layers above.
+// Metrics, including those of the modules that are declared above.
 pub mod metrics;
 
 // The audit log and rate limits.

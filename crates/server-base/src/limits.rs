@@ -37,10 +37,11 @@ use share::{LimitKind, Share};
 /// The minimum delay before a rate-limited caller receives its refusal.
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 
-/// A caller's id for fair scheduling, and its share of the limits.
+/// A caller's id for fair scheduling, together with its limits and current usage.
 #[derive(Default)]
 pub struct CallerShare {
-    /// The caller's id, which is the same on all of its connections. The node itself has the id 0.
+    /// The id by which the node schedules callers fairly. All connections of a caller have the same
+    /// id. The node's own commands use the id 0.
     pub(crate) id: u64,
     share: Option<Arc<Share>>,
 }
@@ -88,7 +89,8 @@ impl ShareTable {
         Self { scope, overrides: HashMap::new(), default_limit: None, by_name: Mutex::default() }
     }
 
-    /// Returns the share for a name, creating it if needed, or `None` if no limit applies.
+    /// Returns the limits and usage counts of the identity or tenant `name`, and creates them on
+    /// first use. Returns `None` if no limit applies to it.
     fn get(&self, name: &str) -> Option<Arc<Share>> {
         let limit = self.overrides.get(name).or(self.default_limit.as_ref())?;
         let mut by_name = self.by_name.lock();
@@ -133,14 +135,14 @@ impl Limits {
 
     /// Replaces the limits for new calls. Open streams keep the old ones.
     pub fn set(&self, entries: &[Limit]) {
-        // Replacing the limits resets their usage counts, so do it only if the settings have
-        // changed.
+        // Replace the limits only if their settings have changed, because replacing them resets the
+        // usage counts.
         if self.active.load().entries != entries {
             self.active.store(Arc::new(ActiveLimits::new(entries)));
         }
     }
 
-    /// Returns the id and share of the caller with this name.
+    /// Returns the scheduling id, limits and current usage of the caller with this name.
     pub(crate) fn caller_share(&self, name: &str) -> CallerShare {
         // Setting the lowest bit avoids the id 0, which belongs to the node itself.
         let id = self.id_hasher.hash_one(name) | 1;
@@ -179,7 +181,8 @@ impl Limits {
                 .map_err(|limit_kind| self.refuse(share, limit_kind, now))?;
             if let Some(limit_kind) = near_limit {
                 self.near_limit.add(&format!("{}_{}", share.scope, limit_kind.label()));
-                // `false` logs that the limit is near, and not that an operation was refused.
+                // The argument `false` selects the warning that the limit is almost reached,
+                // instead of the warning about a refused operation.
                 share.log(limit_kind, false, now);
             }
             *slot = guard;

@@ -112,7 +112,8 @@ pub struct Metrics {
     /// The client port's connection limit, which also tracks resource usage. Set when the port
     /// opens.
     pub limit: OnceLock<Arc<ConnectionLimit>>,
-    /// The node's missing protections and certificates. Set at startup.
+    /// Which protections, such as TLS, are turned off, and which certificates the node serves. Set
+    /// at startup.
     pub protection: OnceLock<Protection>,
     pub http: HttpResponses,
     pub audit: Arc<AuditCounters>,

@@ -184,7 +184,8 @@ pub(crate) fn respond(
     response
 }
 
-/// A body that yields the messages and then the status trailers. Holds `None` once finished.
+/// A gRPC response body, which yields the stream's messages and then the trailers with the status.
+/// The stream becomes `None` when the body has ended.
 struct ResponseBody<S>(Option<S>);
 
 impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> http_body::Body for ResponseBody<S> {
@@ -284,7 +285,8 @@ mod tests {
         let budget = budget();
         let large = framed(&"x".repeat(MESSAGE_BYTES_MAX - 4));
 
-        // Keep one byte of each large message, until the memory budget is exhausted.
+        // Keep a one-byte slice of each large message. Each slice keeps its whole message's memory
+        // reserved, so the budget eventually runs out.
         let mut streams = Vec::new();
         let mut parts = Vec::new();
         let refusal = loop {
@@ -296,7 +298,7 @@ mod tests {
         };
         assert_eq!((parts.len(), refusal.code()), (8, Code::ResourceExhausted));
 
-        // Small messages need no reservation.
+        // A small message can still be read, because it needs no memory reservation.
         assert!(
             chunked_request(&budget, &framed(&"small".to_owned()), 100, true)
                 .read_single()

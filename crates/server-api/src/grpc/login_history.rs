@@ -189,7 +189,8 @@ async fn query_local(
     let local_history = local_history.unwrap_or_default();
 
     let mut since_unix_ms = local_history.since_unix_ms;
-    // The query has hit its limit, so the result is complete only after its oldest event.
+    // The query has returned the maximum number of events, so older events may be missing. Report
+    // the history as complete only for the time after the oldest returned event.
     if since_unix_ms > 0 && local_history.events.len() >= EVENTS_MAX {
         let oldest = local_history.events.iter().map(|event| event.at_unix_ms).min();
         since_unix_ms = since_unix_ms.max(oldest.unwrap_or(0) + 1);

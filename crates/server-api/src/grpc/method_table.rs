@@ -94,7 +94,8 @@ impl MethodTable {
         service(self)
     }
 
-    /// Adds a unary method that is not scoped to a tenant, or is only for operators.
+    /// Adds a unary method whose permission doesn't depend on a tenant: either it concerns no
+    /// tenant, or only operators may call it.
     pub fn method<Q, A>(
         self,
         handler: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static,

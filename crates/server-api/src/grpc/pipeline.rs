@@ -119,8 +119,8 @@ async fn read_requests(
                 let dispatch = |operations: Vec<_>| {
                     // The caller's permissions may have changed since the stream was opened.
                     queue.requesting_caller().invalidate_identity();
-                    // `None`: the trace context in the stream's headers belongs to the call that
-                    // opened the stream, not to these operations.
+                    // Pass `None` as the parent trace. The trace context in the stream's headers
+                    // belongs to the call that opened the stream, not to these operations.
                     queue.traced.begin(&operations, received, None);
                     dispatcher.dispatch(operations, received, &queue);
                 };
@@ -178,7 +178,8 @@ async fn write_responses(
                 Ok(frames::encode_frame(capacity, |out| pipeline::encode_response(&response, out)));
             drop(response);
 
-            // The message's bytes stay charged to the caller until the transport takes it.
+            // Keep counting the message's bytes as the caller's unread responses until the
+            // transport takes the message.
             let charge = reservation.bytes(&queue.unread).split_off(bytes);
             if outgoing.send((message, charge)).await.is_err() {
                 queue.abandon();

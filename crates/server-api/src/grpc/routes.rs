@@ -27,7 +27,7 @@ const DEFAULT_REQUEST_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone)]
 pub struct GrpcRoutes {
     dispatcher: Arc<Dispatcher>,
-    /// Request size limit of operations.
+    /// The maximum request size in bytes for operations such as `Rotate`.
     bytes_max: usize,
     memory_budget: Arc<RequestMemory>,
     services: Arc<HashMap<&'static str, LocalService>>,
@@ -60,13 +60,14 @@ impl GrpcRoutes {
         self
     }
 
-    /// Returns the registered service that `path` names. Operations are routed without a service.
+    /// Returns the registered gRPC service that `path` names. Operations such as `Rotate` have no
+    /// registered service, because they go directly to the dispatcher.
     pub fn service(&self, path: &str) -> Option<LocalService> {
         self.services.get(path.split('/').nth(1)?).cloned()
     }
 
-    /// Handles a call whose caller has passed the access check. In-process calls reserve no memory,
-    /// because the HTTP request behind them has already reserved it.
+    /// Handles a gRPC call whose caller has passed the access check. A call that the JSON API makes
+    /// in-process reserves no request memory, because its HTTP request already holds a reservation.
     pub fn handle(&self, request: http::Request<Body>) -> ResponseFuture {
         let is_internal = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
         if is_internal || is_client_streaming(request.uri().path()) {

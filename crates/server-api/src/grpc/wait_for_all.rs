@@ -33,8 +33,8 @@ async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> MethodResult<v1::Wai
         .map_or(requested_deadline, |latest| requested_deadline.min(latest));
     let pending = call.services.node.wait_for_all(Position(position), deadline).await;
 
-    // A member that is still pending may serve stale reads until the largest staleness bound has
-    // passed.
+    // A member that hasn't applied the revocation may still serve bounded-staleness reads that miss
+    // it. Such reads stop once the largest allowed staleness has elapsed.
     let bounded_reads_safe_after_ms =
         if pending.is_empty() { 0 } else { limits::BOUNDED_AGE_MAX.0 };
     let pending = pending.into_iter();

@@ -90,8 +90,8 @@ impl WatchService for Watches {
     }
 }
 
-/// Spawns a task, and streams its messages until the server shuts down. If the task fails, the
-/// failure is the last item, even if the channel is full.
+/// Runs `work` in a task, and streams the messages that it sends until the server shuts down. If
+/// `work` fails, the stream ends with that failure, even if the message buffer is full.
 fn spawn_response_stream<T, F, W>(mut closing: watch::Receiver<bool>, work: W) -> Responses<T>
 where
     T: Send + 'static,
@@ -127,7 +127,8 @@ impl<T> ResponseSender<T> {
     async fn send(&self, message: T) -> Result<(), Failure> {
         match self.0.send_timeout(message, SLOW_CONSUMER_TIMEOUT).await {
             Ok(()) => Ok(()),
-            // The caller is gone, so this failure only serves to stop the task.
+            // The caller has disconnected and will never see this failure. It is returned only to
+            // stop the watcher's task.
             Err(mpsc::error::SendTimeoutError::Closed(_)) => {
                 Err(Failure::from(&Status::cancelled("the caller has disconnected")))
             }
@@ -278,7 +279,8 @@ impl Watcher {
             let channel = self.sender.0.clone();
             tokio::select! {
                 () = channel.closed() => return Ok(()),
-                // `changed` can't fail, because this watcher keeps the feed and its sender alive.
+                // `changed` fails only if its sender is dropped. That can't happen, because the
+                // revocation feed owns the sender, and this watcher holds the feed.
                 _ = wakes.changed() => self.catch_up(Position::default()).await?,
                 message = incoming.message(), if is_input_open => match message {
                     Ok(Some(message)) => {
@@ -317,11 +319,13 @@ impl Watcher {
         point: Result<ReadPoint, ReadError>,
     ) -> Result<(), Failure> {
         self.services.admission.check_cluster()?;
-        // Without a quorum, send no response, so that the watcher notices that its view is stale.
+        // If the read barrier has failed, for example for lack of a quorum, don't respond to the
+        // heartbeat. The watcher then notices that its view is stale.
         let Ok(point) = point else { return Ok(()) };
 
-        // Check for an unfinished sweep before sending the events. If the response reports that no
-        // sweep is running, the last sweep's events have then all been sent.
+        // Check whether a sweep is still running, and only then send the events. In this order, if
+        // the heartbeat response reports that no sweep is running, the watcher has already received
+        // all events of the last sweep.
         let (incomplete, position) = read_state(&self.services.node, |tables, meta| {
             Ok((feed::is_incomplete(tables, &self.tenant)?, meta.position))
         })?;
@@ -350,8 +354,9 @@ impl Watcher {
         let access = &self.services.access;
         let permission = access.check(WATCH_PATH, &self.caller, Some(&self.tenant));
 
-        // Deleting a tenant also removes the caller's role in it. In that case, ignore the denial,
-        // so that the watcher receives the tenant's revocation as its last event.
+        // Deleting a tenant also removes the caller's role in that tenant. So ignore a failed
+        // permission check if the tenant was deleted: the watcher should still receive the tenant's
+        // revocation as its last event.
         let deletion_position = read_state(&self.services.node, |rows, meta| {
             Ok(read::was_deleted(rows, &self.tenant)?.then_some(meta.position))
         })?;
@@ -412,7 +417,8 @@ fn probe_nonce(message: &v1::WatchRequest) -> Result<u64, Failure> {
     }
 }
 
-/// Returns the failure for a position whose later events the feed no longer has.
+/// Returns the failure for a watch that can't resume, because the events after its position are no
+/// longer retained.
 fn compacted_failure() -> Failure {
     let message = "the position is older than 24 hours, or the cluster's clock was set back since: \
                  take a snapshot, and watch from its position";

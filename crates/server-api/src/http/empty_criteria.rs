@@ -61,7 +61,8 @@ pub(super) fn check_all(operations: &[v1::Operation], json: &[u8]) -> Result<(),
     criteria.try_for_each(check_criteria)
 }
 
-/// Whether empty criteria would match the whole tenant. True only for `RevokeWhere`.
+/// Returns whether the request could revoke a whole tenant if its criteria are empty. That is true
+/// only for `RevokeWhere`.
 fn may_match_whole_tenant(request: &Request) -> bool {
     matches!(request, Request::RevokeWhere(_))
 }
@@ -69,7 +70,8 @@ fn may_match_whole_tenant(request: &Request) -> bool {
 fn check_criteria(criteria: &Criteria) -> Result<(), Violation> {
     let is_empty =
         |name: &&&str| matches!(&criteria[**name], Value::Null) || criteria[**name] == "";
-    // All criteria are present, so a protobuf printer has written the defaults.
+    // If every criterion is present, the JSON probably comes from a protobuf library that prints
+    // unset fields as empty strings. Accept the empty values in that case.
     if STRING_CRITERIA.iter().all(|name| criteria.contains_key(*name)) {
         return Ok(());
     }

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 /// Maximum number of parameters in a form.
 pub const PARAMETERS_MAX: usize = 32;
 
-/// The reason why a form is invalid. Never contains form data.
+/// The reason why a URL-encoded form can't be parsed. The error never contains data from the form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FormError {
     /// A `%` without two hexadecimal digits after it, or bytes that are not UTF-8.
@@ -54,8 +54,8 @@ impl Form {
 
 /// Percent-decodes a name or value. Returns `None` for an invalid escape or invalid UTF-8.
 pub fn decode(text: &[u8]) -> Option<Zeroizing<String>> {
-    // The result is never longer than the input. So the buffer is never reallocated, which would
-    // leave secrets in freed memory.
+    // Allocate the full capacity now: the result is never longer than the input. Growing the buffer
+    // later would leave copies of secrets in freed memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(text.len()));
     let mut rest = text;
     while let [first, tail @ ..] = rest {

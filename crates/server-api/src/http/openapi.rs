@@ -17,7 +17,8 @@ use self::schema::Schemas;
 use super::json::DEADLINE_MS_DEFAULT;
 use super::paths;
 
-/// `GET /openapi.json`. The endpoint is unauthenticated, so the document is built once and cached.
+/// Serves `GET /openapi.json`. The document is built once and cached, so that unauthenticated
+/// callers can't make the node rebuild it repeatedly.
 pub(super) async fn serve() -> Response {
     static DOCUMENT: LazyLock<String> = LazyLock::new(document);
     ([(CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response()

@@ -40,7 +40,8 @@ pub(super) fn fill_operation(
     Ok(())
 }
 
-/// Adds a missing request id to an encoded request that is not an operation.
+/// Adds a request id to an encoded request that has none. This is for methods that the operation
+/// dispatcher doesn't serve, such as the admin methods.
 ///
 /// # Errors
 /// Fails if the `Idempotency-Key` header is needed but invalid.

@@ -49,8 +49,8 @@ use crate::grpc::in_process::LocalService;
 
 /// The path of the stream.
 pub const PATH: &str = "/v1/WatchService/Watch";
-/// Interval between heartbeat requests (probes) to the watch service. An idle stream gets a
-/// keep-alive comment at the same interval.
+/// The interval at which the node sends heartbeat requests to the watch service on the caller's
+/// behalf. An idle event stream gets a keep-alive comment at the same interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client should wait before it reconnects, in milliseconds.
 const RECONNECT_DELAY_MS: u64 = 1_000;
@@ -67,7 +67,8 @@ struct WatchParameters {
     tenant: String,
     snapshot: bool,
     from: Option<v1::FeedPosition>,
-    /// Whether `from` comes from the URL, so that the client resends it at every reconnect.
+    /// Whether the start position `from` was given in the URL. If so, the client sends the same
+    /// position again whenever it reconnects.
     is_cursor_in_url: bool,
 }
 
@@ -79,7 +80,8 @@ fn event_stream_response(texts: impl Stream<Item = String> + Send + 'static) -> 
     (head, body).into_response()
 }
 
-/// Returns the first gRPC method that a watch request will call.
+/// Returns the path of the first gRPC method that serves this HTTP watch request:
+/// `SnapshotRevocations` if the stream begins with a snapshot, and otherwise `Watch`.
 pub fn method<B>(request: &http::Request<B>) -> &'static str {
     let parameters =
         WatchParameters::parse(request.uri().query().unwrap_or_default(), request.headers());
@@ -162,7 +164,8 @@ async fn send_events(
     let mut active_watch = None;
     let mut text = String::new();
 
-    // Try to start without a snapshot, unless the caller wants one and has no position.
+    // Try to start the watch without sending a snapshot. Skip this attempt if the caller has
+    // requested a snapshot and has no position to resume from.
     if !snapshot || from.is_some() {
         match EventWatch::begin(&mut client, &tenant, from)
             .await
@@ -182,9 +185,10 @@ async fn send_events(
             Err(failure) => return Err(failure.into()),
         }
 
-        // That event clears the client's `Last-Event-ID`, so close the stream and let it reconnect.
-        // A position in the URL can't be cleared and would fail forever, so in that case a snapshot
-        // follows at once.
+        // If the position was invalid, the failure event in `text` clears the client's
+        // `Last-Event-ID`. Close the stream, so that the client reconnects without a position. A
+        // position in the URL can't be cleared, and every reconnect would fail again. In that case,
+        // keep the stream open and send a snapshot.
         if active_watch.is_none() && !is_cursor_in_url {
             return send(sender, text).await;
         }
@@ -200,7 +204,8 @@ async fn send_events(
             let cursor = loop {
                 let part = parts.message().await?.ok_or_else(interrupted)?;
                 for event in &part.events {
-                    // Omit the id, since a client can't resume within a snapshot.
+                    // Send the event without an id, because a client can't resume in the middle of
+                    // a snapshot.
                     text += &format_event("revocation", None, &event_json(event)?);
                 }
                 if let Some(cursor) = part.complete_at {
@@ -247,7 +252,7 @@ impl WatchParameters {
         let malformed = |_| Violation::new("query", "is malformed, or names a parameter twice");
         let form = Form::parse(query.as_bytes()).map_err(malformed)?;
         if let Some(name) = form.first_unknown(&["tenant", "snapshot", "from"]) {
-            // Don't echo the name: it could be a token.
+            // Don't quote the parameter's name in the error, because it could be a token.
             let problem = format!("has an unknown parameter of {} bytes", name.len());
             return Err(Violation::new("query", problem).into());
         }
@@ -261,7 +266,8 @@ impl WatchParameters {
             Some(_) => return Err(Violation::new("snapshot", "must be true or false").into()),
         };
 
-        // A reconnecting client sends both `from` and the header. The header is newer.
+        // A reconnecting client sends both the URL parameter `from` and the `Last-Event-ID` header.
+        // Prefer the header, which has the newer position.
         let last_event_id = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
         let from = match last_event_id {
             Some(last_event_id) => {
@@ -311,8 +317,8 @@ impl EventWatch {
         let Some(WatchReply::Started(cursor)) = first else { return Err(interrupted()) };
 
         let started_at = Instant::now();
-        // The caller's view can't check tokens before its first `fresh` event, so the first
-        // heartbeat request is due at once.
+        // Send the first heartbeat request at once. Its response becomes the first `fresh` event,
+        // and the caller's view can't check tokens until that event arrives.
         Ok((
             cursor,
             Self { requests, responses, started_at, next_probe_at: started_at, has_sent: true },
@@ -334,7 +340,8 @@ impl EventWatch {
                     self.next_probe_at = Instant::now() + PROBE_INTERVAL;
                     let probe = v1::WatchProbe { nonce: self.elapsed_ms() };
                     let probe = v1::watch_request::Request::Probe(probe);
-                    // If the channel is full, enough probes are already in flight.
+                    // If the channel is full, drop this heartbeat request: enough earlier ones are
+                    // still waiting.
                     let _ = self.requests.try_send(v1::WatchRequest { request: Some(probe) });
                     if !std::mem::take(&mut self.has_sent) {
                         return Ok(": keep-alive\n\n".to_owned());
@@ -367,7 +374,7 @@ impl EventWatch {
     }
 }
 
-/// Whether the caller's position can't be used any more.
+/// Returns whether `failure` means that the watch can't resume from the caller's position.
 fn is_cursor_invalid(failure: &Failure) -> bool {
     failure.reason == reason::COMPACTED || failure.reason == reason::WRONG_CLUSTER
 }

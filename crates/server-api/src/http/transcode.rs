@@ -68,7 +68,7 @@ enum Kind {
     Text,
     Bytes,
     Enum(Enum),
-    /// Index into [`Tables::schemas`].
+    /// Index into [`SchemaRegistry::schemas`].
     Message(usize),
     /// `map<string, string>`, the only kind of map in the API.
     StringMap,

@@ -58,7 +58,7 @@ impl Directory {
     }
 
     pub(super) fn attach_node(&self, node: Node) {
-        // No other code sets the cell.
+        // Setting the node can't fail, because no other code sets it.
         let _ = self.node.set(node);
     }
 

@@ -37,7 +37,8 @@ pub(super) async fn request_identity(
         ..Default::default()
     };
 
-    // Ignore the call's deadline: the caller could choose a short one to abort the lookup.
+    // Use a fixed timeout instead of the call's deadline. Otherwise a caller could abort the lookup
+    // at the leader by choosing a short deadline.
     let deadline = Instant::now() + LOOKUP_TIMEOUT;
     match relay::call_leader(node, WhoAmIRequest::PATH, &request.encode_to_vec(), deadline).await? {
         Ok(caller) => {

@@ -16,7 +16,7 @@ use crate::resources::accounts::{evict_if_full, next_refusal_time};
 
 /// Number of failed attempts before responses are delayed.
 const UNDELAYED_FAILURES: u32 = 10;
-/// Interval between delayed responses.
+/// The interval between two delayed responses to failed authentications from the same address.
 const RESPONSE_INTERVAL: Duration = Duration::from_millis(100);
 /// An address's count is reset after this long without a failed attempt.
 const FAILURE_TTL: Duration = Duration::from_secs(60);

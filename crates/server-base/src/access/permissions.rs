@@ -1,5 +1,5 @@
-//! The table of the permissions that each method needs. A method that is missing here is refused
-//! for everybody, and fails a test.
+//! The table of the permission that each method requires. If a method is missing from the table,
+//! all calls to it are refused, and a unit test fails.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -37,7 +37,8 @@ pub(super) const CHECK_ACCESS: Permission = InTenant(&[AuthServer, ResourceServe
 const READ_SETTINGS: Permission = InTenant(&[AuthServer, Auditor, Operator]);
 const OPERATE: Permission = ClusterWide(&[Operator]);
 
-/// Pseudo-method that is checked when a `RevokeWhere` request names no subject.
+/// The permission table's key for a `RevokeWhere` request that names no subject. It is not a real
+/// method path, and exists so that such a request can require its own permission.
 pub const REVOKE_WITHOUT_SUBJECT: &str =
     "/jeton.v1.RevocationService/RevokeWhere without a subject";
 
@@ -60,7 +61,7 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.v1.RevocationService/Suspend", AUTH),
     ("/jeton.v1.RevocationService/Resume", AUTH),
     ("/jeton.v1.RevocationService/RequireReauthentication", AUTH),
-    // This request contains positions but no tenant, so the role in any tenant is enough.
+    // This request names no tenant, so the caller may have the required role in any tenant.
     ("/jeton.v1.RevocationService/WaitForAll", AUTH),
     ("/jeton.v1.RevocationService/GetRevocation", FIND_LOGINS),
     ("/jeton.v1.RevocationService/CheckAccess", CHECK_ACCESS),

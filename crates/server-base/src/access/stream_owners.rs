@@ -29,7 +29,8 @@ pub fn has_owner_lost_access(
         return stream::is_client_suspended(rows, tenant, client);
     }
 
-    // The owner is an identity. An invalid name can't belong to one, so it has no access.
+    // The stream's owner is an identity. If its name is invalid, no such identity can exist, so
+    // report that the owner has lost access.
     let Ok(name) = IdentityName::new(&stream.owner) else { return Ok(true) };
     let owner = identity::get(rows, &name)?;
     Ok(!owner.is_some_and(|owner| CHECK_ACCESS.is_met_by(&owner.identity.grants, Some(tenant))))

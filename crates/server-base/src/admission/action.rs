@@ -8,7 +8,8 @@ use jeton_wire::pb::v1::{TransactOperation, transact_operation};
 
 use crate::access::{self, Caller, ClientRight};
 
-/// Methods that a draining node still serves, so that operators can observe the drain.
+/// Methods that a node still serves while it is shutting down (draining), so that operators can
+/// watch the shutdown's progress.
 const SERVED_WHILE_DRAINING: [&str; 6] = [
     "/jeton.admin.v1.ClusterService/GetStatus",
     "/jeton.admin.v1.ClusterService/GetDiagnostics",
@@ -25,7 +26,8 @@ pub enum LimitPolicy {
     /// calls whose operations are counted individually.
     Never,
     Always,
-    /// The action counts towards the limits, but is refused only at twice their configured values.
+    /// The action counts towards the limits, but is refused only when usage reaches twice a limit.
+    /// A throttled caller can thus still log users out.
     AsRevocation,
 }
 
@@ -118,9 +120,11 @@ impl Action {
     }
 }
 
-/// Returns whether this module and [`CoreOperation::is_revocation`] agree on whether a request, or
-/// each part of a transaction, is a revocation. Admission runs before the request is decoded, so it
-/// has its own list of revocations. Debug builds compare the two for every request.
+/// Returns whether this module classifies `request` as [`CoreOperation::is_revocation`] does. For a
+/// transaction, each part is compared.
+///
+/// Admission runs before a request is decoded, so it needs its own list of the requests that are
+/// revocations. Debug builds call this function for every request, to check that list.
 fn agrees_with_core(request: &Request, is_revocation: bool) -> bool {
     let Ok(CheckedRequest::Write(write)) = operation::decode(Some(request.clone())) else {
         return true;

@@ -1,4 +1,5 @@
-//! The result of an admission, and the only way to propose a command.
+//! The [`Permit`] that a caller gets when its action is admitted. Commands can be proposed only
+//! through a permit.
 
 use std::sync::Arc;
 
@@ -76,8 +77,8 @@ impl Permit {
         details.trace = Trace::parse(traceparent);
     }
 
-    /// Submits a command. Its sink must pass the reply to [`Permit::record_reply`], or the audit
-    /// log records an unknown outcome.
+    /// Submits a command without waiting for its reply. The code that receives the reply must pass
+    /// it to [`Permit::record_reply`]. Otherwise the audit log records the outcome as unknown.
     pub(crate) fn submit(&self, node: &Node, submission: Submission) {
         if let Some(entry) = &self.entry {
             entry.details.lock().result = Some(ProposalResult::Unknown);
@@ -109,8 +110,8 @@ impl Permit {
             Err(error) => Some(ProposalResult::Failed(failures::from_propose_error(error, None))),
         };
 
-        // The command may be retried after these two errors, so the line is not written yet. Only
-        // the last attempt is logged.
+        // Don't write the audit line after the two errors below, because the command may be
+        // retried. Only the last attempt is logged.
         if !matches!(
             result,
             Err(ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. })
@@ -195,7 +196,7 @@ pub struct Submission {
     /// When the request arrived.
     pub(crate) received_at: Instant,
     pub(crate) deadline: Instant,
-    /// Passed to the sink with the reply, to identify the command.
+    /// Identifies the command. The node passes this tag back together with the command's reply.
     pub(crate) tag: u64,
     pub(crate) sink: Arc<dyn ReplySink>,
 }

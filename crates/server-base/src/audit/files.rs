@@ -120,7 +120,8 @@ impl AuditFiles {
         let head = match head {
             Some(head) => head,
             None => {
-                // There is no such line, so start a new chain with a new key.
+                // No existing line can be verified with a stored key, so start a new MAC chain with
+                // a new key.
                 let mut key = [0; 32];
                 getrandom::fill(&mut key).map_err(io::Error::other)?;
                 disk::replace(key_disk, key_file, hex::encode(&key).as_bytes())?;
@@ -146,13 +147,14 @@ impl AuditFiles {
         Ok(log)
     }
 
-    /// Returns the head of the MAC chain.
+    /// Returns the sequence number and MAC of the log's last line, with the log's MAC key.
     pub(super) fn head(&self) -> &ChainHead {
         &self.head
     }
 
-    /// Compares the log with the last line that was reported to the cluster. If the file ends
-    /// before that line, logs a warning and continues the chain after the reported line.
+    /// Compares the audit log with the last line that this node has reported to the cluster. If the
+    /// log ends before that line, lines have been lost. The function then logs a warning, and makes
+    /// the next line follow the reported `sequence` and `mac`.
     pub(super) fn reconcile_with_cluster(&mut self, sequence: u64, mac: Mac) {
         if sequence > self.head.sequence {
             warn!(
@@ -169,7 +171,8 @@ impl AuditFiles {
     pub(super) fn append(&mut self, lines: &[String]) -> io::Result<()> {
         let (mut file, mut offset) = self.open_current()?;
         if self.head.sequence == 0 && offset > 0 {
-            // This chain has no lines yet, so the existing content belongs to another node's chain.
+            // This node hasn't written a line yet, so the file's content comes from another node.
+            // Rotate that file, and start a new one.
             self.rotate()?;
             (file, offset) = self.open_current()?;
         }
@@ -218,12 +221,12 @@ impl AuditFiles {
         Ok(())
     }
 
-    /// Returns the oldest file beyond the retention limit, and the sequence number of the last line
-    /// that is lost by removing it.
+    /// Returns the oldest audit file beyond the retention limit, and the last sequence number to
+    /// report as removed when that file is deleted.
     ///
     /// A file is returned only if it is full and contains authentic lines of this log. The sequence
-    /// number is always lower than that of the next full file's first line. A file that another
-    /// program has put here therefore can't cause newer lines to be reported as removed.
+    /// number is capped below the first line of the next full file. So if somebody plants a copy of
+    /// newer lines as the oldest file, those lines are not reported as removed.
     pub(super) fn next_file_to_prune(&mut self) -> io::Result<Option<(PathBuf, u64)>> {
         if !self.needs_pruning || self.limits.files == 0 {
             return Ok(None);
@@ -271,8 +274,8 @@ impl AuditFiles {
             return Ok((file, len));
         }
 
-        // The file is new to this process, or its length is unexpected. Fsync its directory entry,
-        // and truncate an incomplete last line.
+        // This process hasn't written to the file yet, or the file's length has changed since the
+        // last write. Fsync its directory entry, and truncate an incomplete last line.
         if let Some(dir) = self.path.parent() {
             self.disk.sync_dir(dir)?;
         }
@@ -523,8 +526,8 @@ mod tests {
             log.head().key.clone()
         };
 
-        // The former node crashes in the middle of a line, and its key is lost with its data
-        // directory.
+        // Simulate that the node crashed while writing a line, and that its MAC key was lost with
+        // its data directory.
         disk.damage(path, |bytes| bytes.truncate(bytes.len() - 5));
         disk.remove(Path::new(KEY)).unwrap();
         for _ in 0..2 {
@@ -603,7 +606,8 @@ mod tests {
         }
 
         log.append(&[line("three"), line("four")]).unwrap();
-        // A copy of a later file, placed before the others, causes no other file to be removed.
+        // Plant a copy of a newer file as the oldest file. Only the copy is pruned, and no lines
+        // are reported as removed.
         let copied = disk.content(&rotated_path(Path::new(PATH), 3)).unwrap();
         let forged = rotated_path(Path::new(PATH), 0);
         disk.create_new(&forged).unwrap().write_at(&copied, 0).unwrap();

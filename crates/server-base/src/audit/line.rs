@@ -14,7 +14,8 @@ const REQUEST_BYTES_MAX: usize = 8 * 1_024;
 
 /// Prefixes of refresh tokens, API keys and OAuth client secrets.
 const SECRET_PREFIXES: [&str; 3] = ["jrt_", "jkey_", "jsec_"];
-/// Minimum length of a secret after its prefix. Shorter strings are treated as names.
+/// The minimum number of bytes after a prefix such as `jkey_` for a string to be redacted as a
+/// secret. A shorter string is assumed to be an ordinary name.
 const SECRET_BYTES_MIN: usize = 32;
 
 /// How an action ended.

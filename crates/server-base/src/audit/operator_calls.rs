@@ -16,9 +16,9 @@ use crate::calls::ResponseFuture;
 /// Prefixes of the paths that are logged: operators' methods, and those that read or erase all
 /// personal data of a subject.
 const AUDITED_PREFIXES: [&str; 2] = ["/jeton.admin.v1.", "/jeton.v1.SubjectService/"];
-/// Methods that are exempt from auditing. The first four are open to every authenticated caller,
-/// and clients call them constantly. Auditing `CheckAuditLines` would extend the log that it has
-/// just verified.
+/// Methods whose calls are not written to the audit log. The first four are open to every
+/// authenticated caller, and clients call them constantly. `CheckAuditLines` is exempt so that
+/// verifying the log doesn't add new lines to it.
 const UNAUDITED_PATHS: [&str; 5] = [
     "/jeton.admin.v1.BrowseService/GetViewer",
     "/jeton.admin.v1.BrowseService/GetOverview",

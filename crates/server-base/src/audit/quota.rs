@@ -1,5 +1,6 @@
-//! Rate-limits the audit lines that callers can trigger at will: refusals and single logouts.
-//! Beyond the per-second quota, identical events are aggregated into one line.
+//! Rate-limits the audit lines that callers can cause in any number: lines for refused calls, and
+//! for the logouts of individual logins. Beyond the per-second quota, identical events are
+//! aggregated into one line.
 
 use std::collections::HashMap;
 
@@ -43,7 +44,8 @@ impl LineQuota {
             Outcome::Failure { reason, .. } => Some(reason.to_owned()),
             Outcome::Success | Outcome::Unknown => None,
         };
-        // Set the port to 0, which is not logged, to aggregate all connections from one IP address.
+        // Group the events by IP address alone, by setting the port to 0. A port of 0 is omitted
+        // from the audit line.
         let from = event.actor.from.map(|from| (from.ip(), 0).into());
         let actor = Actor { name: event.actor.name.clone(), from, trace: None };
         let tenant = event.tenant.map(|tenant| truncate_field(tenant).to_owned());

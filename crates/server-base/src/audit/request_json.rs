@@ -39,7 +39,7 @@ pub fn operation_to_json(request: v1::operation::Request) -> Option<Json> {
     let bytes =
         pipeline::encode_operation(&v1::Operation { request: Some(request), ..Default::default() });
 
-    // Unwrap the request, which is the only field that is set in the `Operation`.
+    // The JSON of an `Operation` has the request as its only member, so return that member's value.
     message_to_json("jeton.v1.Operation", &bytes)?
         .as_object_mut()?
         .values_mut()

@@ -40,7 +40,8 @@ impl EventLog {
     /// Logs the event, and counts it by its name.
     pub(crate) fn write(&self, event: &Event) {
         let kind = match &event.kind {
-            // An event of an erasure is logged without details, which would be personal data.
+            // If an erasure caused the event, log it without details, because they would be
+            // personal data.
             EventKind::Cutoff { .. } if event.erases => line!(info, event, "cutoff", erases = true),
             EventKind::Resumed { .. } if event.erases => {
                 line!(info, event, "resumed", erases = true)
@@ -154,8 +155,10 @@ impl EventLog {
     }
 }
 
-/// Warns if a successor was replayed or adopted for a caller whose device or address differs from
-/// the family's. Such a reply changes no replicated state, so only the responding node logs it.
+/// Logs a warning if a spent token was accepted within its grace from a device or address other
+/// than the family's. That covers replays, and adoptions, in which the caller's own successor
+/// becomes valid too. Such a reply changes no replicated state, so only the responding node logs
+/// it.
 pub(crate) fn log_replay_from_elsewhere(tenant: &TenantId, reply: &Reply) {
     let (rotated, origin_match, adopted) = match &reply.outcome {
         Ok(Done::Replayed(replay)) => (&replay.rotated, replay.origin_match, false),

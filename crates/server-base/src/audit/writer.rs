@@ -27,12 +27,13 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request to the audit log's writer thread.
 pub(super) enum Job {
-    /// Writes a line, and notifies the sender of the result.
+    /// Writes an audit line. If a channel is given, reports on it whether the write has succeeded.
     Line(String, Option<oneshot::Sender<bool>>),
-    /// Starts writing, and passes the sequence number and MAC of the last line that was reported to
-    /// the cluster. Earlier jobs are buffered until this one arrives.
+    /// Lets the writer thread start writing; it buffers all jobs that arrive before this one.
+    /// Contains the sequence number and MAC of the last line that the cluster has recorded, if any.
     Begin(Option<(u64, Mac)>),
-    /// Notifies the sender when all earlier lines are written or lost.
+    /// Replies on the channel once every line queued before this job has been written or has
+    /// failed.
     Flush(oneshot::Sender<bool>),
     /// Retries writing after a failure.
     Retry,
@@ -58,12 +59,13 @@ struct WriterState {
     failing: AtomicBool,
     head: Mutex<ChainHead>,
     chain: ChainId,
-    /// Formats the lines that the log writes about itself.
+    /// Formats the audit lines about the audit log itself, such as a report of lost lines.
     format_event: Box<dyn Fn(WriterEvent) -> String + Send + Sync>,
 }
 
 impl AuditWriter {
-    /// Starts the thread. `format_event` formats the lines that the log writes about itself.
+    /// Starts the writer thread. `format_event` formats the audit lines about the audit log itself,
+    /// such as a report of lost lines.
     pub(super) fn start(
         log: AuditFiles,
         counters: Arc<AuditCounters>,
@@ -129,18 +131,20 @@ impl AuditWriter {
         }
     }
 
-    /// Returns whether the most recent lines could not be written. If so, also makes the thread
-    /// retry.
+    /// Returns whether the most recent audit lines could not be written. If so, also asks the
+    /// writer thread to try writing again.
     pub(super) fn is_failing(&self) -> bool {
         let failing = self.shared.failing.load(Ordering::Relaxed);
         if failing {
-            // A full queue is harmless here, because the queued jobs make the thread write again.
+            // Ignore the error if the job queue is full: the queued jobs make the thread try to
+            // write again anyway.
             let _ = self.jobs.try_send(Job::Retry);
         }
         failing
     }
 
-    /// Returns the head of the chain, or `None` before the first line.
+    /// Returns the sequence number and MAC of the audit log's last line, or `None` if the log has
+    /// no lines.
     pub(super) fn head(&self) -> Option<ChainHead> {
         Some(self.shared.head.lock().clone()).filter(|head| head.sequence > 0)
     }
@@ -148,7 +152,8 @@ impl AuditWriter {
 
 /// Runs the writer thread until all senders of jobs are dropped.
 fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
-    // Buffer jobs until `Job::Begin` determines at which sequence number the chain continues.
+    // Buffer all jobs until `Job::Begin` arrives, because that job determines the sequence number
+    // of the next audit line.
     let mut early_jobs = Vec::new();
     loop {
         match inbox.recv() {
@@ -213,7 +218,7 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
     let lost = shared.counters.lost.load(Ordering::Relaxed);
     let failing = shared.failing.load(Ordering::Relaxed);
     if failing {
-        // Readers of the log must see that lines are missing.
+        // Add a line that reports the lost lines, so that readers of the audit log see the gap.
         lines.insert(0, (shared.format_event)(WriterEvent::Gap(lost)));
     }
     if lines.is_empty() {
@@ -225,7 +230,8 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
         Ok(()) => {
             *shared.head.lock() = log.head().clone();
             shared.counters.written.fetch_add(lines.len() as u64, Ordering::Relaxed);
-            // If more lines were lost meanwhile, the next batch reports them.
+            // Clear the failure state only if no more lines were lost during this write. Otherwise
+            // the next batch still has to report the lost lines.
             if failing && shared.counters.lost.load(Ordering::Relaxed) == lost {
                 shared.failing.store(false, Ordering::Relaxed);
                 info!("the audit log can be written again");
@@ -240,7 +246,7 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
     }
 
     for waiter in waiters {
-        // The caller may have timed out.
+        // Ignore a send error: the caller may have stopped waiting for its audit line.
         let _ = waiter.send(result.is_ok());
     }
 }

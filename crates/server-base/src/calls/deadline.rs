@@ -16,9 +16,9 @@ use crate::calls::failures::{from_propose_error, leader_address, unexecuted};
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 /// The shortest usable timeout. A call with a shorter one is treated as expired on arrival.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
-/// A tenth of a call's timeout, but at most this duration, is reserved for sending the response.
-/// The margin also lets the node report the timeout before the gRPC transport does, whose error has
-/// no details.
+/// The upper bound on the part of a call's timeout that is reserved for sending the response. A
+/// tenth of the timeout is reserved, up to this bound. The margin also lets the node report a
+/// timeout with details, before the gRPC transport reports it without any.
 const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(50);
 
 /// Returns the deadline of a unary call that arrived at `received`.
@@ -44,10 +44,11 @@ pub fn from_metadata(metadata: &MetadataMap, received: Instant) -> Result<Instan
     Ok(received + subtract_response_margin(timeout.min(Duration::from_millis(DEADLINE_MS_MAX))))
 }
 
-/// Returns the deadline of a write: see [`Node::write_deadline`].
+/// Shortens a write's deadline by the time that the request may have waited while this node was
+/// stalled. See [`Node::write_deadline`].
 ///
 /// # Errors
-/// [`Failure`] if the caller may have given up while this node was stalled.
+/// Returns a [`Failure`] if the stall was so long that the caller may already have timed out.
 pub fn for_write(node: &Node, received: Instant, deadline: Instant) -> Result<Instant, Failure> {
     node.write_deadline(received, deadline)
         .map_err(|error| from_propose_error(&error, leader_address(node)))
@@ -58,9 +59,9 @@ pub fn subtract_response_margin(timeout: Duration) -> Duration {
     timeout - (timeout / 10).min(RESPONSE_MARGIN_MAX)
 }
 
-/// Returns whether a call has expired on arrival, judging only by its headers. The check must not
-/// wait for the body, because the transport's timer would then fail the call first, without
-/// details.
+/// Returns whether a call's `grpc-timeout` is so short that the call has expired on arrival. Only
+/// the headers are checked. If the check waited for the body, the gRPC transport would time out
+/// first, with an error that has no details.
 pub fn has_expired(headers: &HeaderMap) -> bool {
     header_timeout(headers).is_some_and(|timeout| timeout < TIMEOUT_MIN)
 }

@@ -71,8 +71,8 @@ pub fn from_propose_error(error: &ProposeError, leader: Option<String>) -> Failu
             let message = format!("{message}: send a smaller payload");
             unexecuted(Code::InvalidArgument, reason::TOO_LARGE, message)
         }
-        // This follower may not yet have applied a rise of the cluster's level, so refer the caller
-        // to the leader.
+        // The command needs a higher level than this follower knows of. The leader may already have
+        // raised the level, so refer the caller to the leader.
         ProposeError::BeyondLevel { .. } if leader.is_some() => {
             let failure = unexecuted(Code::Unavailable, reason::NOT_PROPOSED, message);
             failure.retry_after(NO_LEADER_BACKOFF).leader(leader)

@@ -35,7 +35,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
-    // Accepted connections inherit keepalive. Some protocols can't detect a dead client without it.
+    // Enable TCP keepalive on the listening socket, from which accepted connections inherit it.
+    // Some protocols have no other way to detect a dead client.
     socket.set_keepalive(true)?;
     socket.bind(address)?;
     Ok(socket)
@@ -128,7 +129,8 @@ impl ClientPort {
             }
             Err(error) => {
                 warn!(%error, "a connection could not be accepted");
-                // The usual cause is a lack of file descriptors, so try to free one.
+                // `accept` usually fails for lack of file descriptors, so try to free one by
+                // closing an old connection.
                 self.limit.open.evict_oldest();
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 None
@@ -181,8 +183,11 @@ pub struct Connection {
     /// Bytes consumed by protocol detection, which the next reads return again.
     replay_buffer: Bytes,
     slot: Arc<ConnectionSlot>,
-    /// Releases the connection's permit on drop. This field must come after `stream`: dropping the
-    /// stream releases the [`Probation`], after which a late request can't take a new permit.
+    /// Releases the connection's permit under `connections_max` on drop.
+    ///
+    /// This field must be declared after `stream`, so that it is dropped later. Dropping the stream
+    /// releases the connection's [`Probation`] first, which stops a late request from taking a new
+    /// permit that would never be freed.
     _release_guard: ReleaseOnDrop,
     /// Timer for the next check of whether the caller is still reading its responses.
     unread_check_timer: Option<Pin<Box<Sleep>>>,
@@ -216,8 +221,8 @@ impl Connection {
         loop {
             match self.slot.unread.reader_state() {
                 ReaderState::Stalled => return true,
-                // No response is unread. Leave the timer running, so that the next response can
-                // reuse it.
+                // The caller has read all responses. Leave the timer running, so that it can be
+                // reused for the next response.
                 ReaderState::Idle => return false,
                 ReaderState::Reading => {}
             }
@@ -354,7 +359,8 @@ mod tests {
         (listener, address)
     }
 
-    /// Also checks that a proxy connection that sends nothing doesn't delay other connections.
+    /// Checks that a PROXY protocol header sets the caller's address, and that a proxy connection
+    /// that sends nothing doesn't delay other connections.
     #[tokio::test]
     async fn optional_proxy_header_sets_the_caller_address() {
         let (listener, address) = listen_on_loopback().await;
@@ -370,7 +376,8 @@ mod tests {
         assert!(forwarded.slot.remote.is_loopback);
         assert_eq!(forwarded.read_u8().await.expect("received"), b'x');
 
-        // Without a header, the proxy itself is the caller, and no byte is consumed.
+        // If the proxy sends no PROXY protocol header, its own address is the caller's address, and
+        // the first bytes remain readable.
         proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"GET /").await.expect("sent");
         let mut direct = incoming.next().await.expect("the stream never ends").expect("accepted");

@@ -38,7 +38,7 @@ const EXEMPT_PATHS: [&str; 6] = [
 pub struct ConnectionLimit {
     connections_max: usize,
     permits: Arc<Semaphore>,
-    /// All connections, with or without a permit.
+    /// All open connections, whether or not they hold one of the `connections_max` permits.
     pub(crate) open: Arc<OpenConnections>,
     /// The limit for unread responses on all connections together, in bytes.
     unread_bytes_max: usize,
@@ -49,9 +49,9 @@ pub struct ConnectionLimit {
 /// The settings of a [`ConnectionLimit`].
 pub struct ConnectionSizes {
     pub connections_max: usize,
-    /// How many connections may be open in addition to `connections_max`. As many again may be in
-    /// the process of closing. Beyond that, a new connection is accepted only after another has
-    /// closed.
+    /// How many connections may be open in addition to `connections_max`. Up to `excess_max`
+    /// further connections may be in the process of closing. When both allowances are used up, a
+    /// new connection is accepted only after another has closed.
     pub excess_max: usize,
     /// The limit for the requests on all unauthenticated connections together, in bytes.
     pub unidentified_bytes_max: usize,
@@ -73,7 +73,8 @@ pub struct Remote {
     pub(crate) address: Arc<str>,
     /// Counts this connection against the limit of each identity that uses it.
     pub(crate) identity_guards: IdentityGuards,
-    /// The connection's claim to a permit, or `None` for the node's internal calls.
+    /// The state through which the connection takes one of the `connections_max` permits. `None`
+    /// for the node's internal calls.
     claim: Option<Arc<PermitClaim>>,
 }
 
@@ -98,9 +99,9 @@ impl Remote {
         }
     }
 
-    /// Returns a copy for one request that a proxy has forwarded on behalf of `caller`. Many
-    /// callers share a proxy's connection, so it counts towards a caller's connection limit only
-    /// for the duration of that caller's request.
+    /// Returns a copy of this connection's details for one request that a proxy has forwarded from
+    /// the address `caller`. Many callers share a proxy's connection, so the connection counts
+    /// towards a caller's connection limit only while that caller's request runs.
     pub fn forwarded_for(&self, caller: IpAddr) -> Self {
         Self {
             identity_guards: IdentityGuards::default(),
@@ -108,7 +109,8 @@ impl Remote {
         }
     }
 
-    /// Records that the caller has identified itself, and takes a permit if one is free.
+    /// Records that the caller has authenticated. If one of the `connections_max` permits is free,
+    /// the connection takes it.
     pub fn mark_identified(&self) {
         if let Some(claim) = self.claim.as_ref().filter(|claim| !claim.probation.has_passed()) {
             claim.is_identified.store(true, Ordering::Relaxed);
@@ -117,7 +119,8 @@ impl Remote {
     }
 }
 
-/// Guards that count a connection against the connection limits of identities.
+/// One guard for each identity that uses a connection. Each guard counts the connection towards
+/// that identity's connection limit.
 pub(crate) type IdentityGuards = Arc<Mutex<Vec<UsageGuard>>>;
 
 /// Returns the key by which callers are counted: the IPv4 address, or the IPv6 /64 network.
@@ -136,24 +139,27 @@ pub struct ConnectionSlot {
     pub remote: Arc<Remote>,
 }
 
-/// A connection's claim to one of the `connections_max` permits.
+/// Tracks whether a connection is entitled to one of the `connections_max` permits, and holds the
+/// permit once it has one.
 struct PermitClaim {
     connections_max: usize,
     permits: Arc<Semaphore>,
     probation: Arc<Probation>,
-    /// Whether the caller has identified itself.
+    /// Whether the connection's caller has authenticated.
     is_identified: AtomicBool,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl PermitClaim {
-    /// Stores `permit` and ends the connection's probation. Drops `permit` instead if the
-    /// connection already has one, or is closed.
+    /// Gives the connection its `connections_max` permit, and lifts the restrictions on
+    /// unauthenticated connections. Drops `permit` instead if the connection already has a permit,
+    /// or is closed.
     fn store_permit(&self, permit: Option<OwnedSemaphorePermit>) {
         let mut current = self.permit.lock();
         if permit.is_some() && !self.probation.has_passed() {
             self.probation.pass(self.connections_max);
-            // `pass` has no effect on a closed connection, which must not keep the permit.
+            // Keep the permit only if the call to `pass` above took effect. It doesn't if the
+            // connection is already closed, and a closed connection must not hold a permit.
             *current = permit.filter(|_| self.probation.has_passed());
         }
     }
@@ -173,7 +179,7 @@ impl ConnectionLimit {
         self.open.accepted()
     }
 
-    /// Returns by how many the open connections exceed `connections_max`.
+    /// Returns the number of open connections in excess of `connections_max`.
     pub(crate) fn excess(&self) -> usize {
         self.open.open_count().saturating_sub(self.connections_max)
     }
@@ -183,7 +189,7 @@ impl ConnectionLimit {
         (self.excess() > 0).then_some(self.connections_max)
     }
 
-    /// Creates the slot for a new connection.
+    /// Creates the state with which the connection limit tracks a new connection.
     pub(crate) fn admit(&self, remote: Remote, probation: Arc<Probation>) -> Arc<ConnectionSlot> {
         let claim = Arc::new(PermitClaim {
             connections_max: self.connections_max,
@@ -216,10 +222,12 @@ impl ConnectionSlot {
         &self.claim.probation
     }
 
-    /// Whether this connection has a permit, or would get one if its caller identified itself now.
+    /// Returns whether this connection holds one of the `connections_max` permits. If its caller
+    /// hasn't authenticated yet, returns whether a permit is free.
     pub fn is_within_limit(&self) -> bool {
         if self.claim.is_identified.load(Ordering::Relaxed) {
-            // Try again to take a permit, in case one has become free.
+            // Try again to take one of the `connections_max` permits, in case another connection
+            // has closed.
             self.remote.mark_identified();
             return self.probation().has_passed();
         }
@@ -231,8 +239,9 @@ impl ConnectionSlot {
         self.is_within_limit() || EXEMPT_PATHS.iter().any(|prefix| path.starts_with(prefix))
     }
 
-    /// Waits until a permit is free, and takes it if the caller has identified itself. Returns
-    /// `false` if no other connection closed in time.
+    /// Waits until one of the `connections_max` permits is free. The connection keeps the permit
+    /// only if its caller has authenticated. Returns `false` if no permit became free before
+    /// `deadline`.
     pub async fn wait_for_permit(&self, deadline: Instant) -> bool {
         let permit = timeout_at(deadline, Arc::clone(&self.claim.permits).acquire_owned()).await;
         let permit = permit.ok().and_then(Result::ok);
@@ -240,14 +249,15 @@ impl ConnectionSlot {
             return permit.is_some();
         }
 
-        // If another request has meanwhile got a permit for this connection, this permit is
-        // dropped.
+        // If another request has meanwhile obtained a permit for this connection, `store_permit`
+        // releases this second permit.
         self.claim.store_permit(permit);
         self.probation().has_passed()
     }
 
-    /// Frees the permits of a closed connection, even if requests still refer to its slot. Release
-    /// the connection's [`Probation`] first, or a late request could take a new permit.
+    /// Frees the permits of a closed connection, even if requests of that connection are still
+    /// running. The connection's [`Probation`] must be released before this call. Otherwise one of
+    /// those requests could take a new permit.
     pub(crate) fn release(&self) {
         self.claim.permit.lock().take();
         self.remote.identity_guards.lock().clear();
@@ -256,7 +266,7 @@ impl ConnectionSlot {
 
 #[cfg(test)]
 impl ConnectionLimit {
-    /// Creates a limit with this many permits.
+    /// Creates a connection limit that allows `connections_max` authenticated connections.
     pub(crate) fn with_capacity(connections_max: usize) -> Self {
         let unidentified_bytes_max = usize::MAX;
         let unread_bytes_max = usize::MAX;
@@ -332,7 +342,8 @@ mod tests {
         let start = Instant::now();
         assert!(first.allows(CALL_PATH) && first.wait_for_permit(in_one_second()).await);
 
-        // A connection that is identified after it has closed must not take the only permit.
+        // If a caller authenticates after its connection has closed, that connection must not take
+        // the only permit.
         close(&closed);
         closed.remote.mark_identified();
         assert!(identified_slot(&limit).allows(CALL_PATH));

@@ -110,7 +110,8 @@ pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<Soc
                 return Ok(from);
             }
             Header::Malformed => return Err(io::ErrorKind::InvalidData.into()),
-            // Poll, because a socket with unread bytes doesn't signal the arrival of more.
+            // Sleep, and then peek again. Waiting until the socket is readable would return at
+            // once, because the peeked bytes are still unread.
             Header::Partial if len > 0 && len < HEADER_BYTES_MAX => {
                 tokio::time::sleep(backoff).await;
                 backoff = (2 * backoff).min(PEEK_BACKOFF_MAX);

@@ -30,7 +30,8 @@ pub(super) fn proxy_for(
     let (_, no_proxy) = read_variable("NO_PROXY").unwrap_or_default();
     let intercept_with =
         |proxy: &str| Matcher::builder().all(proxy).no(&no_proxy).build().intercept(uri);
-    // Match with a well-formed placeholder proxy, to learn whether `NO_PROXY` exempts the host.
+    // The configured proxy URL may be malformed, so use a valid dummy proxy to find out whether
+    // `NO_PROXY` exempts the host.
     if no_proxy == "*" || intercept_with("any.invalid").is_none() || is_link_local(uri) {
         return Ok(None);
     }
@@ -39,8 +40,8 @@ pub(super) fn proxy_for(
         .filter(|_| !has_unescaped_password(&proxy))
         .filter(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
     match proxy {
-        // Send a loopback URI only through a local proxy. A remote proxy would connect to its own
-        // machine.
+        // Use the proxy for a loopback URI only if the proxy runs on this machine. A remote proxy
+        // would connect to its own loopback address instead of this machine's.
         proxy if is_loopback(uri) => Ok(proxy.filter(|proxy| is_loopback(proxy.uri()))),
         None => Err(io::Error::other(format!(
             "{name} names no HTTP proxy: write http://HOST:PORT, and \

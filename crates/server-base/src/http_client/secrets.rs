@@ -12,10 +12,11 @@ use super::proxies::proxy_for;
 /// A word of at least this length in an error text is assumed to be part of a token, and is
 /// redacted.
 const TOKEN_PART_BYTES: usize = 32;
-/// A word of at least this length is redacted if it is a substring of a known secret.
+/// The minimum length at which a word in an error text is redacted for being a substring of a known
+/// secret.
 const SECRET_PART_BYTES: usize = 6;
-/// A whole error text is withheld if it has a substring of this length in common with a secret,
-/// after [`normalize`] was applied to both.
+/// If an error text and a secret share a substring of this length, the whole error text is
+/// withheld. Both are passed through [`normalize`] before the comparison.
 const NORMALIZED_MATCH_BYTES: usize = 12;
 
 /// Returns the scheme, host and port of a URI.
@@ -117,7 +118,8 @@ pub fn redact_text(text: &str, secrets: &[String]) -> String {
         redacted.push_str(&part[word.len()..]);
     }
 
-    // If a secret still occurs, in an escaped form or another case, withhold the whole text.
+    // If a secret still occurs in the text, escaped or with different capitalization, withhold the
+    // whole text.
     let normalized_text = normalize(&redacted);
     let is_repeated = |secret: &String| {
         let secret = normalize(secret);

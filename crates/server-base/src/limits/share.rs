@@ -14,9 +14,11 @@ use super::REFUSAL_DELAY;
 use crate::calls::failures::unexecuted;
 use crate::resources::accounts::{Account, Resource, UsageGuard, next_refusal_time};
 
-/// The size of a burst: an idle caller may use its allowance for this duration all at once.
+/// Determines the rate limiter's burst size: an idle caller may send at once as many operations as
+/// its rate allows in this duration.
 const BURST_WINDOW: Duration = Duration::from_secs(1);
-/// The interval between the delayed refusals for one identity or tenant.
+/// The interval between two refusals that are sent, with a delay, to the same rate-limited identity
+/// or tenant.
 const REFUSAL_INTERVAL: Duration = Duration::from_millis(1);
 /// The minimum interval between two identical warnings about one identity or tenant.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -56,7 +58,7 @@ pub(super) struct Share {
 /// A rate limiter with two leaky buckets. The hard bucket enforces the limit, and the soft bucket
 /// triggers a warning at 80 % of the limit.
 struct RateLimiter {
-    /// When the hard bucket will be empty, if no more operations arrive.
+    /// When the leaky bucket that enforces the limit will be empty, if no more operations arrive.
     hard_empty_at: Instant,
     soft_empty_at: Instant,
     /// The time for which the latest refusal is scheduled.
@@ -78,7 +80,8 @@ impl LimitKind {
         self.descriptions().0
     }
 
-    /// Returns the limit's label, its unit, and advice for the caller.
+    /// Returns three texts about this kind of limit: its label, its unit, and advice for a caller
+    /// that exceeds it.
     fn descriptions(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::PerSecond => ("per_second", "operations a second", "repeat it after a pause"),
@@ -93,9 +96,8 @@ impl LimitKind {
 }
 
 impl RateLimiter {
-    /// Adds one operation to both buckets. Returns whether the rate is within the limit, and
-    /// whether it is within 80 % of the limit. `multiplier` scales the limit, and is 2 for
-    /// revocations.
+    /// Counts one operation in both leaky buckets. Returns `(within the limit, within 80 % of the
+    /// limit)`. The limit is `per_second * multiplier`, where `multiplier` is 2 for revocations.
     fn take(&mut self, per_second: u32, now: Instant, multiplier: u32) -> (bool, bool) {
         let cost = Duration::from_secs(1) / per_second / multiplier;
         let try_add = |empty_at: &mut Instant, cost: Duration| {
@@ -107,8 +109,8 @@ impl RateLimiter {
             fits
         };
 
-        // An operation costs 5/4 as much in the soft bucket, which so overflows at 80 % of the
-        // rate.
+        // An operation costs 5/4 as much in the bucket that triggers the warning. That bucket
+        // therefore overflows at 80 % of the rate limit.
         (try_add(&mut self.hard_empty_at, cost), try_add(&mut self.soft_empty_at, cost * 5 / 4))
     }
 }
@@ -125,9 +127,9 @@ impl Share {
         Self { scope, name: name.to_owned(), limit, account: Arc::default(), rate_limiter }
     }
 
-    /// Counts an operation, or fails with the limit that it would exceed. On success, returns the
-    /// guard for the in-flight limit if one is set, and the limit of which more than 80 % is used,
-    /// if any.
+    /// Counts an operation, or fails with the limit that the operation would exceed. On success,
+    /// returns two optional values: a guard that counts the operation as in flight, if there is an
+    /// in-flight limit, and a limit that is now more than 80 % used.
     pub(super) fn try_acquire(
         &self,
         now: Instant,
@@ -165,7 +167,8 @@ impl Share {
         *refusal_at
     }
 
-    /// Whether the share has recent traffic or open guards, and so must not be evicted.
+    /// Returns whether the identity or tenant has recent traffic, open connections or operations in
+    /// flight. If so, its usage counts must not be evicted.
     pub(super) fn is_in_use(&self, now: Instant) -> bool {
         Arc::strong_count(&self.account) > 1 || self.rate_limiter.lock().hard_empty_at > now
     }
@@ -180,7 +183,8 @@ impl Share {
         format!("{} {}", limit.unwrap_or(u32::MAX), limit_kind.descriptions().1)
     }
 
-    /// Warns that the share is near or beyond its limit, at most once per [`LOG_INTERVAL`].
+    /// Logs a warning that this identity or tenant is near or above a limit, at most once per
+    /// [`LOG_INTERVAL`].
     pub(super) fn log(&self, limit_kind: LimitKind, is_refused: bool, now: Instant) {
         let logged_at = &mut self.rate_limiter.lock().logged_at[usize::from(is_refused)];
         if logged_at.is_some_and(|last| now < last + LOG_INTERVAL) {

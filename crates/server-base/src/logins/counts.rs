@@ -20,24 +20,29 @@ use parking_lot::RwLock;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-/// Minimum interval between two counts.
+/// The minimum interval between two updates of the numbers of active logins.
 const COUNT_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// How many rows are evaluated in one view of the state. No command is applied while a view is
-/// open.
+/// The number of rows that login counting reads from the state at a time. No command can be applied
+/// during such a read.
 const PAGE_ROWS: usize = 16;
-/// If the keys of the written rows exceed this size, they are processed after the view of the state
-/// is closed, so that they don't delay the applying of commands.
+/// The maximum size of the list of recently written row keys that is processed while the state is
+/// locked for reading. A larger list is processed afterwards, so that it doesn't block the applying
+/// of commands.
 const INLINE_KEYS_BYTES_MAX: usize = 16 << 10;
 /// The delay after each `count_step`, as a multiple of that step's duration.
 const STEP_DELAY_FACTOR: u32 = 4;
-/// Maximum interval between two counts.
+/// The maximum interval between two updates of the numbers of active logins.
 const COUNT_INTERVAL_MAX: Duration = Duration::from_secs(3);
-/// The interval between counts, as a multiple of a count's duration, within the bounds above.
+/// The interval between two counts of active logins, as a multiple of the time that the last
+/// counting step took. The interval is clamped between `COUNT_INTERVAL_MIN` and
+/// `COUNT_INTERVAL_MAX`.
 const COUNT_INTERVAL_FACTOR: u32 = 50;
-/// If the counts are older than this, the delay after a step shrinks to the step's duration.
+/// The age at which the login counts are stale, and counting speeds up. The delay after each
+/// counting step is then only as long as the step took.
 const STALENESS_THRESHOLD: Duration = Duration::from_secs(3);
-/// If more rows than this await evaluation, counting runs at normal priority and without delays,
-/// because the keys of those rows occupy memory.
+/// The number of changed, uncounted rows above which login counting runs at normal thread priority
+/// and without delays. The backlog must stay small, because the key of each such row is held in
+/// memory.
 const BACKLOG_MAX: usize = 50_000;
 
 /// The active logins of each tenant.
@@ -65,8 +70,8 @@ impl LoginCounts {
         loop {
             sleep(interval).await;
 
-            // Get the current time. Any state has reached position 0, so this contacts no other
-            // node.
+            // Get a read point, only to learn the current time. Every node has already reached
+            // position 0, so this contacts no other node.
             let deadline = Instant::now() + COUNT_INTERVAL_MIN;
             let point = node.read_point(Consistency::AtLeast(Position(0)), deadline).await;
             let Ok(point) = point else { continue };
@@ -90,7 +95,8 @@ impl LoginCounts {
                     Ok(()) => receiver.await.ok(),
                     Err(_) => None,
                 };
-                // If the thread failed, the counter is lost, and the next step starts a full scan.
+                // If the counting thread failed, its intermediate state is lost, and the next step
+                // starts a scan of all rows.
                 let (returned_counter, counts) = step_result.unwrap_or((None, Ok(None)));
                 counter = returned_counter;
 
@@ -120,7 +126,8 @@ impl LoginCounts {
     }
 }
 
-/// Evaluates rows within one step's budget. Returns the counts once no rows are pending.
+/// Counts logins in as many rows as one step's work budget allows. Returns the totals if all rows
+/// are counted, and `None` if more steps are needed.
 fn count_step(
     counter: &mut Option<LoginCounter>,
     node: &Node,
@@ -131,7 +138,8 @@ fn count_step(
         budget.spend(Work::ORDINARY);
         let (exact_position, deferred_keys) = node.view(|rows, meta| {
             let keys = rows.touched(LoginCounter::write_hint);
-            // If some written keys were not recorded, start again with a full scan.
+            // If the list of changed rows is incomplete, discard the counter, and count all rows
+            // again.
             if !keys.complete {
                 *counter = None;
             }

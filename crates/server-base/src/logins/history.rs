@@ -54,7 +54,8 @@ use thread::HistoryThread;
 const PENDING_EVENTS_MAX: usize = 32_768;
 /// Maximum number of queued erasures.
 const PENDING_ERASURES_MAX: usize = 1 << 20;
-/// How many erasures are read in one view of the state, during which no command is applied.
+/// The number of erasures that are read from the state at a time. No command can be applied during
+/// such a read.
 const ERASURE_PAGE_SIZE: usize = 1_000;
 /// Capacity of the thread's job queue.
 const JOBS_MAX: usize = 1_024;
@@ -180,14 +181,16 @@ impl History {
         if pending.erasures.len() < PENDING_ERASURES_MAX {
             pending.erasures.push(((tenant.clone(), subject.clone()), up_to));
         } else {
-            // An erasure must never be dropped, so remove the whole history instead.
+            // The queue of erasures is full. An erasure must never be lost, so remove the whole
+            // history, which erases every subject.
             *pending = PendingChanges { is_invalidated: true, ..PendingChanges::default() };
         }
     }
 
     /// Schedules the removal of the whole history, because this node may have missed an erasure.
     pub(crate) fn invalidate(&self) {
-        // Queued events may belong to subjects whose erasure was missed.
+        // Discard the queued events too, because they may belong to a subject whose erasure this
+        // node has missed.
         *self.shared.pending.lock() =
             PendingChanges { is_invalidated: true, ..PendingChanges::default() };
     }

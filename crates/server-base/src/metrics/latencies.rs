@@ -22,8 +22,8 @@ impl Latencies {
         self.0[kind as usize].add(received.elapsed());
     }
 
-    /// Returns the histogram of each kind of operation, and whether that kind can block on another
-    /// caller's lock.
+    /// Returns the latency histogram of each kind of operation. Each histogram is paired with
+    /// `true` if its operation can wait for a lock that another caller holds.
     pub(super) fn histograms(&self) -> impl Iterator<Item = (&DurationHistogram, bool)> {
         Kind::ALL
             .iter()

@@ -20,7 +20,8 @@ pub(super) fn render(page: &mut Page, counts: Option<&Counts>, include_names: bo
                 write_families(page, tenant.as_str(), client.as_str(), *count);
                 unlisted_families = unlisted_families.saturating_sub(*count);
             }
-            // Only the largest clients are listed. All other clients share the empty label.
+            // Only the OAuth clients with the most families get their own series. The families of
+            // all other clients are reported under an empty client label.
             write_families(page, tenant.as_str(), "", unlisted_families);
         }
     } else if counts.is_some() {

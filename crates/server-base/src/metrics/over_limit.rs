@@ -21,7 +21,8 @@ use super::page::Page;
 const SERIES_MAX: usize = 4_096;
 /// The minimum interval between two log lines about the same tenant and limit.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The limit label for oversized requests, which may be refused before their tenant is known.
+/// The value of the metric label `limit` for oversized requests. Such a request may be refused
+/// before its tenant is known.
 pub const REQUEST_SIZE: &str = "REQUEST_SIZE";
 
 /// Refusals by tenant and limit. The tenant is empty if it is not known.

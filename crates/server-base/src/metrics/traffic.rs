@@ -33,8 +33,9 @@ impl Traffic {
         let clock = metrics.traffic.clock.get_or_init(|| clock);
         let mut previous = totals(&metrics);
         loop {
-            // The previous sleep may have ended just before the wall clock reached the interval's
-            // boundary. Add a margin, so that the same boundary is not sampled twice.
+            // The previous sleep may have ended slightly before the sampling time on the wall
+            // clock. Add a margin when computing the next sampling time, so that the same time
+            // isn't sampled twice.
             let now = clock.wall().0;
             let at_unix_ms = (now + SETTLE_DELAY_MS).next_multiple_of(SAMPLE_INTERVAL_MS);
             tokio::time::sleep(Duration::from_millis(at_unix_ms - now)).await;

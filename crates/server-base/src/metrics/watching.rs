@@ -26,7 +26,7 @@ impl WatchMetrics {
         self.disconnected.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a read of feed rows.
+    /// Counts one read of the stored feed of revocations.
     pub(crate) fn count_read(&self) {
         self.reads.fetch_add(1, Ordering::Relaxed);
     }

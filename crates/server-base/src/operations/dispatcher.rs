@@ -108,7 +108,8 @@ impl Dispatcher {
         received_at: Instant,
         queue: &Arc<ResponseQueue>,
     ) {
-        // Operations that seem forbidden are deferred, because this node's identities may be stale.
+        // If the caller seems to lack permission for an operation, check again after a read
+        // barrier, because this node's copy of the identities may be stale.
         let mut deferred = Vec::new();
         if self.services.access.can_identify_locally(queue.requesting_caller()) {
             self.admit_all(operations, received_at, queue, |operation, _| deferred.push(operation))
@@ -121,16 +122,17 @@ impl Dispatcher {
         }
     }
 
-    /// Dispatches operations after a read barrier, because a lagging node may wrongly refuse their
-    /// caller or fail to identify it.
+    /// Waits for a read barrier, and then dispatches the operations. Used when this node's state
+    /// may be too stale to identify the caller, or to know its current permissions.
     fn dispatch_after_catch_up(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
         received_at: Instant,
         queue: &Arc<ResponseQueue>,
     ) {
-        // Open a placeholder slot, so that the queue doesn't finish during the barrier. It is
-        // withdrawn afterwards, so its tag and kind are arbitrary.
+        // Register a dummy operation, so that the response queue doesn't end its stream while this
+        // task waits for the read barrier. The dummy is removed afterwards without a response, so
+        // its tag and kind don't matter.
         let deadline = received_at + CATCH_UP_TIMEOUT;
         let kind = Kind::Validate;
         let call_queue = Arc::clone(queue);
@@ -192,8 +194,8 @@ impl Dispatcher {
         let mut tenant = Arc::<str>::default();
         for operation in operations {
             let tag = operation.tag;
-            // Reuse the allocated name, because the operations of a message usually have the same
-            // tenant.
+            // Reuse the previous operation's string for the tenant name if possible. The operations
+            // of one message usually have the same tenant, so this saves allocations.
             let tenant_name = operation.request.as_ref().map_or("", operation::tenant);
             if *tenant != *tenant_name {
                 tenant = tenant_name.into();
@@ -204,7 +206,8 @@ impl Dispatcher {
                     let action = Action::operation(request, queue.requesting_caller());
                     self.services.admission.admit(&queue.requester, Some(tenant_name), action)
                 }
-                // An empty request fails validation below, for all callers.
+                // An operation without a request needs no permission check, because the validation
+                // below always rejects it.
                 None => Ok(Permit::internal()),
             };
 
@@ -268,9 +271,9 @@ impl Dispatcher {
                 reads.push(PendingRead { read, relayed, may_be_check, kind, slot, deadline });
             }
             CheckedRequest::Write(mut write) => {
-                // Client libraries always send the issue time of a `SeenOnce` proof. Remove it
-                // until the cluster's level supports it, so that requests keep working during an
-                // upgrade.
+                // A `SeenOnce` request detects the replay of a one-time proof, and client libraries
+                // always include the proof's issue time. Remove that time while the cluster's level
+                // doesn't support it, so that these requests keep working during an upgrade.
                 if write.command.operation.has_proof_times()
                     && read_state(&self.services.node, |rows, _| level::in_force(rows))?
                         < Level::OF_PROOF_TIMES
@@ -312,9 +315,9 @@ impl Dispatcher {
             return Ok(());
         }
 
-        // The token's tenant or MAC key is unknown, perhaps because this node lags, so verify it
-        // again after a read barrier. The token still counts as presented at the time when its
-        // message arrived.
+        // The token's tenant or MAC key is unknown, perhaps because this node lags. Verify the
+        // token again after a read barrier. The wait doesn't change when the token counts as
+        // presented: that is still the arrival time of the request.
         let dispatcher = Arc::clone(self);
         let tenant = tenant.clone();
         tokio::spawn(async move {
@@ -323,8 +326,10 @@ impl Dispatcher {
                 Ok(None) => dispatcher.submit(&permit, write.command, slot, call),
                 Ok(Some(refusal)) => {
                     let mut response = dispatcher.refuse(call.kind, refusal);
-                    // The token may be a reference token that was just deleted. Before reporting
-                    // success, wait until no node's local checks can still accept it.
+                    // The token wasn't found, but it may be a reference token that another request
+                    // has just deleted. Nodes that check tokens locally may not have applied that
+                    // deletion yet. Report success only once none of them can still accept the
+                    // token.
                     if let Ok(Response::RevokeToken(revoked)) = &response {
                         let checks = dispatcher.services.node.local_checks();
                         let propagation = checks.wait_for_revocation(Position(revoked.position));
@@ -340,8 +345,8 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Verifies the MACs of all tokens in a write, and returns the worst result. One forged token
-    /// thus causes a whole transaction to be refused.
+    /// Verifies the MACs of all tokens in a write, and returns the least favourable result. A
+    /// single forged token thus causes a whole transaction to be refused.
     fn verify_macs(&self, write: &Write, tenant: &TenantId) -> Result<MacCheck, Failure> {
         let mut worst = MacCheck::Genuine;
         for (token, mac) in write.presented_tokens() {
@@ -356,7 +361,8 @@ impl Dispatcher {
 
     fn submit(&self, permit: &Permit, command: Command, slot: Slot, call: Call) {
         let Call { received: received_at, deadline, queue, .. } = call;
-        // An `Acquire` may have to wait for its lock, so its reply passes through the lock waiters.
+        // An `Acquire` may have to wait for its lock. Send its reply to `LockWaiters`, which delays
+        // the response until the wait is over.
         let sink: Arc<dyn ReplySink> = match AcquireKey::from_command(&command) {
             None => queue,
             Some(key) => {
@@ -384,7 +390,8 @@ impl Dispatcher {
     }
 
     /// Returns whether the write revokes an opaque token while its tenant is importing tokens. The
-    /// state machine must record such a revocation, because the token may still be imported.
+    /// state machine must record such a revocation even for an unknown token, because the import
+    /// may add that token later.
     fn may_be_imported(&self, write: &Write, tenant: &TenantId) -> Result<bool, Failure> {
         let Operation::RevokeToken(RevokeToken { token: Presented::Opaque(_), .. }) =
             &write.command.operation
@@ -394,8 +401,9 @@ impl Dispatcher {
         read_state(&self.services.node, |rows, _| read::is_importing(rows, tenant))
     }
 
-    /// Builds a refusal without a log entry, at this node's last applied position. Revoking a token
-    /// that doesn't exist succeeds (RFC 7009 §2.2).
+    /// Builds the response for a refusal that this node decides without proposing a command. The
+    /// response carries this node's last applied position. Revoking a token that doesn't exist is
+    /// reported as a success instead (RFC 7009 §2.2).
     fn refuse(&self, kind: Kind, refusal: Refusal) -> Result<Response, Failure> {
         let (position, at) =
             read_state(&self.services.node, |_, meta| Ok((meta.position, meta.clock)))?;
@@ -451,8 +459,8 @@ impl Dispatcher {
         results
     }
 
-    /// Converts a reply into a response. Returns `None` if follow-up work is needed, whose response
-    /// then passes through the queue again.
+    /// Converts the state machine's reply into a response. Returns `None` if more work is needed
+    /// first; that work adds the response to the queue when it finishes.
     fn respond(
         &self,
         pending: PendingOperation,

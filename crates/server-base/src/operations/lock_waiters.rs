@@ -67,8 +67,9 @@ impl AcquireKey {
     }
 }
 
-/// Receives the reply to an `Acquire`, and forwards a final reply to the caller. If the caller was
-/// queued, its slot stays open until the lock is granted or refused.
+/// Receives the state machine's reply to an `Acquire`, and forwards it to the caller. If the reply
+/// only reports that the caller was queued for the lock, the caller gets no response until the lock
+/// is granted or refused.
 pub(crate) struct AcquireReplySink {
     pub(crate) key: AcquireKey,
     pub(crate) deadline: Instant,
@@ -95,8 +96,8 @@ impl ReplySink for AcquireReplySink {
     }
 }
 
-/// A caller that waits for a lock or a flight, and the slot in its queue that will get the
-/// response.
+/// A caller that waits for a lock or for the lock holder's result, and the slot in its response
+/// queue that will receive the response.
 pub(crate) struct WaitingCaller {
     queue: Weak<ResponseQueue>,
     slot: Slot,
@@ -128,7 +129,7 @@ struct LockWaiter {
     caller: WaitingCaller,
 }
 
-/// A caller that waits for the result of a flight, which the holder of a lock publishes.
+/// A caller that waits for a lock's holder to publish the result of its work (single flight).
 pub(crate) struct FlightWaiter {
     pub(crate) tenant: TenantId,
     pub(crate) query: FlightQuery,
@@ -139,10 +140,11 @@ pub(crate) struct FlightWaiter {
 struct Inner {
     acquires: HashMap<Position, Vec<LockWaiter>>,
     flights: HashMap<(TenantId, LockName), Vec<FlightWaiter>>,
-    /// Newly registered queue entries. They must be checked against the state once, because the
-    /// notice that settles an entry may have arrived before its registration.
+    /// The lock-queue positions of newly registered waiters. Each must be looked up in the state
+    /// once, because the lock may have been granted or refused before the waiter was registered.
     unchecked: Vec<Position>,
-    /// The locks whose flight waiters must be checked again.
+    /// The locks for which the published result (single flight) must be looked up again, because
+    /// callers wait for it and the lock may have changed.
     changed: HashSet<(TenantId, LockName)>,
     state_replaced: bool,
     pending_withdrawals: Vec<(Instant, TenantId, Withdraw)>,
@@ -161,7 +163,8 @@ impl Inner {
     }
 }
 
-/// The callers that wait at this node for a lock, or for the result of a flight.
+/// The callers that wait at this node for a lock, or for the result that a lock's holder will
+/// publish (single flight).
 #[derive(Default)]
 pub struct LockWaiters {
     inner: Mutex<Inner>,
@@ -169,8 +172,8 @@ pub struct LockWaiters {
 }
 
 impl LockWaiters {
-    /// Locks the state to add a caller. During shutdown, fails the caller instead and returns
-    /// `None`.
+    /// Locks the tables of waiters, so that `caller` can be added. If the node is shutting down,
+    /// sends the caller a failure instead, and returns `None`.
     fn lock_unless_closed(&self, caller: &WaitingCaller) -> Option<MutexGuard<'_, Inner>> {
         let inner = self.inner.lock();
         if !inner.closed {
@@ -182,8 +185,8 @@ impl LockWaiters {
         None
     }
 
-    /// Registers a caller that was queued at `queued_at`. Its slot stays open until the lock is
-    /// granted or refused.
+    /// Registers a caller whose lock request was queued at the position `queued_at`. The caller
+    /// gets its response when the lock is granted or refused.
     fn add_lock_waiter(&self, queued_at: Position, waiter: LockWaiter) {
         let Some(mut inner) = self.lock_unless_closed(&waiter.caller) else { return };
         inner.unchecked.push(queued_at);
@@ -192,8 +195,9 @@ impl LockWaiters {
         self.wakeup.notify_one();
     }
 
-    /// Registers a caller that waits for a flight's result. Also schedules a check, in case the
-    /// result was published just before the registration.
+    /// Registers a caller that waits for the result that a lock's holder will publish (single
+    /// flight). Also schedules a lookup of the result, in case it was published just before the
+    /// registration.
     pub(crate) fn add_flight_waiter(&self, waiter: FlightWaiter) {
         let key = (waiter.tenant.clone(), waiter.query.lock.clone());
         let Some(mut inner) = self.lock_unless_closed(&waiter.caller) else { return };
@@ -219,14 +223,15 @@ impl LockWaiters {
         }
     }
 
-    /// Schedules a check of all waiters after a snapshot was installed, which sends no notices
-    /// about locks.
+    /// Schedules a lookup of every waiter's lock in the state. This is needed after a snapshot is
+    /// installed, because a snapshot changes locks without notifying their waiters.
     pub(crate) fn recheck_all(&self) {
         self.inner.lock().state_replaced = true;
         self.wakeup.notify_one();
     }
 
-    /// Sends the reply to all callers that wait on this queue entry.
+    /// Sends the final reply to all callers that wait for the lock request that was queued at
+    /// `queued_at`.
     fn settle(&self, queued_at: Position, reply: &Reply) {
         let mut inner = self.inner.lock();
         for waiter in inner.acquires.remove(&queued_at).unwrap_or_default() {
@@ -267,8 +272,8 @@ impl LockWaiters {
         }
     }
 
-    /// Removes disconnected and timed-out callers, and withdraws the queue entries whose delay has
-    /// passed.
+    /// Removes the waiters that have disconnected or timed out. Withdraws their entries from the
+    /// locks' replicated queues once [`WITHDRAW_DELAY`] has passed.
     fn expire_waiters(&self, node: &Node) {
         let now = Instant::now();
         let mut inner = self.inner.lock();
@@ -316,13 +321,15 @@ impl LockWaiters {
             match result {
                 Ok(Some(reply)) => self.settle(queued_at, &reply),
                 Ok(None) => {}
-                // Only log the error. The caller waits until its deadline.
+                // `state_unreadable` logs the error. Don't send the failure to the waiting caller,
+                // which keeps waiting until its deadline.
                 Err(error) => drop(state_unreadable(&error)),
             }
         }
     }
 
-    /// Checks whether these flights have results, and answers their callers.
+    /// Looks up whether the holders of these locks have published their results (single flight),
+    /// and responds to the callers that wait for them.
     fn check_flights(&self, node: &Node, keys: impl IntoIterator<Item = (TenantId, LockName)>) {
         let now = Instant::now();
         for key in keys {
@@ -362,7 +369,8 @@ impl LockWaiters {
         }
     }
 
-    /// Returns when the task must run next even without a notice, or `None` if it is idle.
+    /// Returns when the background task must wake up if no lock changes before then. Returns `None`
+    /// if the task has nothing to wait for.
     fn next_wakeup(&self, next_scan_at: Instant) -> Option<Instant> {
         let inner = self.inner.lock();
         if inner.is_empty() {
@@ -386,7 +394,8 @@ impl LockWaiters {
                     if wakeup_at.is_some() => {}
             }
 
-            // Collect the queue entries and flights that need a check.
+            // Collect the waiters whose lock, or whose lock holder's result, must be looked up in
+            // the state.
             let now = Instant::now();
             let (unchecked, changed) = {
                 let mut inner = self.inner.lock();
@@ -416,8 +425,8 @@ impl LockWaiters {
             next_scan_at = now + SCAN_INTERVAL;
             self.expire_waiters(&node);
 
-            // Readiness is not checked while there are no waiters, so restart the timeout after an
-            // idle period.
+            // This task doesn't check the node's readiness while no callers wait. So after an idle
+            // period, start counting `UNREADY_TIMEOUT` from now.
             if node.status().ready() || wakeup_at.is_none() {
                 last_ready_at = now;
             } else if now.saturating_duration_since(last_ready_at) >= UNREADY_TIMEOUT {

@@ -23,11 +23,11 @@ use crate::calls::local_state::read_state;
 /// The result of verifying a token: by its MAC or, for an opaque token, by its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MacCheck {
-    /// The MAC is valid, or the digest is known.
+    /// The token's MAC is valid or, for an opaque token, its digest is known.
     Genuine,
     /// The MAC is invalid under a key that this node knows.
     Forged,
-    /// This node doesn't know the tenant, the key, or the digest.
+    /// This node doesn't know the token's tenant, its MAC key or, for an opaque token, its digest.
     Unknown,
 }
 
@@ -83,11 +83,12 @@ impl MacKeys {
         self.with_keys(tenant, |keys| keys.mac(kid, token.family, token.generation, digest))
     }
 
-    /// Returns the tenant's secret from which a node derives a family's id and first token when it
-    /// mints them for a caller. Returns `None` if the tenant is unknown.
+    /// Returns the tenant's pepper, or `None` if the tenant is unknown. When a node generates a
+    /// family for a caller, it derives the family's id and first token from this secret.
     pub(crate) fn pepper(&self, tenant: &TenantId) -> Result<Option<[u8; 32]>, Failure> {
         // Bypass the cache, which may hold the keys of a deleted tenant with the same name. All
-        // nodes must derive the same values, so that a retry at another node gets the same token.
+        // nodes must use the same pepper, so that a request that is retried at another node gets
+        // the same token.
         let keys = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
         Ok(keys.as_ref().and_then(TenantKeys::pepper))
     }
@@ -99,7 +100,8 @@ impl MacKeys {
         Ok(known.map_or(Refusal::TenantUnknown, |()| Refusal::NotFound))
     }
 
-    /// Calls `lookup` with the cached keys and, on a miss, with the keys in the state.
+    /// Calls `lookup` with the tenant's cached MAC keys. If it finds nothing, calls it again with
+    /// the keys from the replicated state.
     fn with_keys<R>(
         &self,
         tenant: &TenantId,
@@ -114,7 +116,8 @@ impl MacKeys {
         let Some(stored_keys) = stored_keys else { return Ok(None) };
         let result = lookup(&stored_keys);
 
-        // Cache only on a hit, so that a flood of tokens with unknown keys takes no write lock.
+        // Update the cache only if the stored keys include the requested MAC key. A flood of tokens
+        // with unknown key ids then never takes the cache's write lock.
         if result.is_some() {
             self.tenants.write().insert(tenant.clone(), Arc::new(stored_keys));
         }

@@ -81,8 +81,8 @@ fn mint_first_token(
     let request_name =
         request_name.ok_or_else(|| Violation::new("request", "is missing: name the request"))?;
     let request_id = check::request_id("request.id", &request_name.id)?;
-    // If this node doesn't know the tenant yet, there is no earlier attempt whose token must be
-    // reproduced, so a random pepper will do.
+    // The tenant's pepper ensures that a retry derives the same token. If this node doesn't know
+    // the tenant yet, there is no earlier attempt to reproduce, so use a random pepper.
     let pepper = keys.pepper(&tenant)?.map_or_else(random, Ok)?;
     let seal::DerivedFamily { request, family, secret } =
         seal::derive_family(&pepper, &tenant, request_id);
@@ -118,7 +118,8 @@ fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>,
     let secret = Zeroizing::new(random::<SECRET_BYTES>()?);
     let nonce: [u8; NONCE_BYTES] = random()?;
 
-    // Seal the successor with the presented token. Any text that is not a native token is opaque.
+    // Encrypt the successor so that only the presented token can decrypt it. A text that doesn't
+    // parse as a native token is treated as an opaque token.
     let (presented, token, digest, sealed) = match NativeToken::parse(text) {
         Ok(NativeToken { secret: presented, family, generation, .. }) => {
             let secret = Secret::new(*secret);

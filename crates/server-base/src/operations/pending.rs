@@ -32,7 +32,8 @@ pub(crate) struct PendingOperation {
     pub(crate) permit: Permit,
 }
 
-/// Data that must be added to the node's reply to build the response.
+/// What this node must add to the state machine's reply, such as a new token's MAC, to build the
+/// caller's response.
 #[derive(Debug, Clone)]
 pub(crate) enum Followup {
     Nothing,
@@ -40,12 +41,14 @@ pub(crate) enum Followup {
     Mac(IssuedSecret),
     /// The MACs of all tokens that a transaction issues.
     Macs(Arc<TransactionParts>),
-    /// The number of revoked items. The revocation is retried if too many sweeps are pending.
+    /// The response to a `RevokeWhere` needs the number of revoked logins. The value also allows a
+    /// retry if the revocation was refused because too many sweeps are pending.
     Count(Arc<MatchingRevocation>),
 }
 
 impl Followup {
-    /// Determines the follow-up for a write that arrived at `received`.
+    /// Determines what must be added to the reply of `command` to build its response. The request
+    /// arrived at `received_at`.
     pub(crate) fn new(command: &Command, tenant: &TenantId, received_at: Instant) -> Self {
         let mac = |digest| Self::Mac(IssuedSecret { tenant: tenant.clone(), digest });
         match &command.operation {

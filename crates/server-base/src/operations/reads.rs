@@ -35,13 +35,14 @@ pub(crate) struct Reader {
     pub(crate) over_limit: Arc<OverLimitCounters>,
 }
 
-/// A read that waits for its barrier.
+/// A read that waits for a read barrier, that is, until this node's state is fresh enough for it.
 #[derive(Debug)]
 pub(crate) struct PendingRead {
     pub(crate) read: Read,
     /// The encoded operation, if this node lags and must relay the read to the leader.
     pub(crate) relayed: Option<Bytes>,
-    /// Whether the read is eligible for a local check: see [`local::may_be_check`].
+    /// Whether the read may be served without a read barrier if local checks are on: see
+    /// [`local::may_be_check`].
     pub(crate) may_be_check: bool,
     pub(crate) kind: Kind,
     pub(crate) slot: Slot,
@@ -57,21 +58,23 @@ type ReadResult = Result<Response, ReadError>;
     reason = "the value is short-lived, and a box would cost an allocation"
 )]
 enum ReadPlan<'a> {
-    /// Already served, with one or two accesses to the rows.
+    /// The read needed only one or two lookups, so it has already run. Contains its result.
     Ready(ReadResult),
-    /// Runs in many short steps.
+    /// The read scans many rows, so it runs in short steps between which commands can be applied.
     Stepwise(BoxFuture<'a, ReadResult>),
-    /// Like `Stepwise`, but returns a page of a listing, and so first needs one of the connection's
-    /// page permits.
+    /// Like `Stepwise`, but the result is a page of a list. A connection may buffer only a few
+    /// pages, so the read first waits for a permit.
     Page(BoxFuture<'a, ReadResult>),
-    /// The caller waits for a flight's result, and [`LockWaiters`] sends the response later.
+    /// The caller waits for a lock's holder to publish a result (single flight). [`LockWaiters`]
+    /// sends the response later.
     AwaitFlight,
 }
 
 impl Reader {
     /// Serves all reads of a message.
     pub(crate) async fn serve(&self, mut reads: Vec<PendingRead>, queue: &Arc<ResponseQueue>) {
-        // First serve the checks that need no read barrier.
+        // If local checks are on, first serve the token, session and record checks that need no
+        // read barrier.
         if self.mac_keys.node.local_checks().setting(|setting| setting.is_on) {
             for read in std::mem::take(&mut reads) {
                 if !(read.may_be_check && self.check_locally(&read, queue).await) {
@@ -103,7 +106,8 @@ impl Reader {
         join(join_all(group_futures), join_all(relay_futures)).await;
     }
 
-    /// Waits for one read barrier, and then serves all reads in `group`.
+    /// Waits once for a read barrier, and then serves all reads in `group`, which require the same
+    /// consistency.
     fn serve_group<'a>(
         &'a self,
         consistency: Consistency,
@@ -119,7 +123,8 @@ impl Reader {
             };
             let point = &point;
 
-            // Start reads until the connection has too many unread responses.
+            // Start the reads in order. Stop early if the connection has buffered too many
+            // responses that its caller hasn't received.
             let mut stepwise = Vec::new();
             let mut pages = Vec::new();
             let mut started_count = 0;
@@ -163,8 +168,8 @@ impl Reader {
                     return;
                 }
 
-                // Once memory is free, the postponed reads get a new barrier, as if they had just
-                // arrived.
+                // Wait until the caller has received enough of its buffered responses. Then serve
+                // the postponed reads after a new read barrier, as if they had just arrived.
                 if queue.wait_for_memory(deadline).await {
                     self.serve_group(consistency, postponed_reads, queue).await
                 } else {

@@ -49,8 +49,8 @@ const DEADLINE_GRACE: Duration = Duration::from_secs(1);
 /// Interval between scans for overdue operations.
 const OVERDUE_SCAN_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How many units of a queue's capacity an operation takes if its response may contain stored
-/// values. With this weight, one connection can hold about 500 such responses of 64 KiB each.
+/// The units of queue capacity that an operation uses if its response may contain stored values.
+/// This limits one connection to about 500 such responses of 64 KiB each.
 const VALUE_WEIGHT: usize = 16;
 
 /// Returns how much of the queue's capacity a pending operation takes.
@@ -61,9 +61,11 @@ fn weight(kind: Kind) -> usize {
     }
 }
 
-/// Identifies a pending operation within its queue, and is the tag under which its command is
-/// submitted. The upper 32 bits are the generation of a table entry, and the lower 32 bits its
-/// index.
+/// Identifies a pending operation within its response queue. The operation's command is submitted
+/// with this value as its tag.
+///
+/// The lower 32 bits are an index into the queue's table of operations. The upper 32 bits count how
+/// often that table entry has been reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slot(pub(crate) u64);
 
@@ -79,11 +81,12 @@ pub struct ReadyBatch {
     pub(crate) done: Vec<v1::OperationResult>,
     /// Operations that were not answered in time.
     pub(crate) overdue: Vec<PendingOperation>,
-    /// The memory that the batch occupies until it is sent.
+    /// Counts the batch's memory as used until the batch is sent.
     pub memory: ResponseMemory,
 }
 
-/// The byte count and page permits of unsent results, released on drop.
+/// Counts unsent results towards their connection's limits on buffered bytes and list pages, until
+/// it is dropped.
 #[derive(Default)]
 pub struct ResponseMemory {
     bytes: Option<UsageGuard>,
@@ -91,7 +94,8 @@ pub struct ResponseMemory {
 }
 
 impl ResponseMemory {
-    /// Returns the guard that counts the results' bytes as unread.
+    /// Returns the guard that counts the size of these results towards the connection's limit on
+    /// unread responses.
     pub fn bytes(&mut self, unread: &UnreadResponses) -> &mut UsageGuard {
         self.bytes.get_or_insert_with(|| unread.hold(0))
     }
@@ -105,8 +109,8 @@ impl ReadyBatch {
 
 #[derive(Default)]
 struct Entry {
-    /// Incremented whenever the entry is reused, so that a late reply for an old [`Slot`] doesn't
-    /// match.
+    /// Incremented whenever this entry is reused for another operation. A late reply to the earlier
+    /// operation then has a [`Slot`] with an outdated generation, and is ignored.
     generation: u32,
     pending: Option<PendingOperation>,
 }
@@ -115,10 +119,11 @@ struct Entry {
 struct Inner {
     entries: Vec<Entry>,
     free: Vec<u32>,
-    /// Counts the pending operations in the node's account. It is `None` only in
-    /// `Inner::default()`.
+    /// Adds this queue's pending operations to the node's total of outstanding operations. It is
+    /// `None` only in the default value of this struct.
     outstanding: Option<UsageGuard>,
-    /// The sum of the weights of all pending operations.
+    /// The queue capacity that the pending operations use. An operation that may return stored
+    /// values uses [`VALUE_WEIGHT`] units.
     weight: usize,
     replies: Vec<OperationReply>,
     done: Vec<v1::OperationResult>,
@@ -138,7 +143,8 @@ impl Inner {
         self.weight + self.replies.len() + self.done.len() + self.delayed.len()
     }
 
-    /// Moves the delayed results whose time has come to `done`.
+    /// Moves each delayed result whose delay has elapsed to `done`, the list of results that are
+    /// ready to be sent.
     fn release_due(&mut self, now: Instant) {
         while let Some((_, result)) = self.delayed.pop_front_if(|(due, _)| *due <= now) {
             self.done.push(result);
@@ -162,7 +168,8 @@ impl Inner {
         Some(pending)
     }
 
-    /// Removes and returns the overdue operations, if a scan is due.
+    /// Removes and returns the operations whose deadline has passed. Does nothing until the next
+    /// periodic scan for such operations is due.
     fn take_overdue(&mut self, now: Instant) -> Vec<PendingOperation> {
         if now < *self.next_scan_at.get_or_insert(now + OVERDUE_SCAN_INTERVAL) {
             return Vec::new();
@@ -183,7 +190,8 @@ pub struct ResponseQueue {
     inner: Mutex<Inner>,
     ready: Notify,
     capacity_freed: Notify,
-    /// The connection's unread responses. While they exceed their limit, no requests are read.
+    /// The responses that the connection's caller has not received yet. While their size exceeds
+    /// the limit, the node reads no further requests.
     pub unread: Arc<UnreadResponses>,
     capacity: usize,
     latencies: Arc<Latencies>,
@@ -225,7 +233,7 @@ impl ResponseQueue {
         &self.requester.caller
     }
 
-    /// Opens a slot for an operation.
+    /// Registers a pending operation, and returns the [`Slot`] with which to complete it.
     pub(crate) fn open(&self, pending: PendingOperation) -> Slot {
         let mut inner = self.inner.lock();
         if let Some(outstanding) = &mut inner.outstanding {
@@ -247,8 +255,9 @@ impl ResponseQueue {
         Slot((u64::from(entry.generation) << 32) | index as u64)
     }
 
-    /// Opens a new slot for an operation whose reply needs follow-up work, and spawns a task that
-    /// completes the slot with the result of `response`.
+    /// Registers an operation as pending again, because more work is needed after the state
+    /// machine's reply. Spawns a task that awaits `response`, and completes the operation with the
+    /// result.
     pub(crate) fn complete_later(
         self: &Arc<Self>,
         pending: PendingOperation,
@@ -259,13 +268,13 @@ impl ResponseQueue {
         tokio::spawn(async move { queue.complete(slot, response.await) });
     }
 
-    /// Closes a slot, and queues its response.
+    /// Completes the pending operation in `slot`, and queues its response.
     pub(crate) fn complete(&self, slot: Slot, result: Result<Response, Failure>) {
         self.complete_page(slot, result, None);
     }
 
-    /// Closes a slot, and queues its response. The permit `page` is held until the response is
-    /// sent.
+    /// Completes the pending operation in `slot`, and queues its response. `page` is the permit for
+    /// buffering a page of list results, and is held until the response is sent.
     pub(crate) fn complete_page(
         &self,
         slot: Slot,
@@ -293,25 +302,27 @@ impl ResponseQueue {
         self.unread.wait_for_capacity(deadline).await && !self.is_abandoned()
     }
 
-    /// Acquires a permit for a page of a listing. Returns `None` on timeout, or if the queue was
-    /// abandoned.
+    /// Waits for permission to buffer one more page of list results. Returns `None` on timeout, or
+    /// if the caller no longer reads responses.
     pub(crate) async fn acquire_page(&self, deadline: Instant) -> Option<OwnedSemaphorePermit> {
         self.unread.acquire_pipeline_page(deadline).await.filter(|_| !self.is_abandoned())
     }
 
-    /// Closes a slot without sending a response for it.
+    /// Removes the pending operation in `slot` without sending a response.
     pub(crate) fn withdraw(&self, slot: Slot) {
         self.inner.lock().close_slot(slot);
         self.ready.notify_one();
     }
 
-    /// Queues the response to an operation that never had a slot.
+    /// Queues the response to an operation that was never registered as pending with
+    /// [`Self::open`].
     pub(crate) fn respond(&self, tag: u64, result: Result<Response, Failure>) {
         self.inner.lock().done.push(operation_result(tag, result));
         self.ready.notify_one();
     }
 
-    /// Sends the refusal of an operation that exceeded a limit, after a delay.
+    /// Queues the refusal of an operation that exceeded a limit. The refusal is sent after a delay,
+    /// to slow down the caller's retries.
     pub(crate) fn refuse_after_delay(
         &self,
         tag: u64,
@@ -324,8 +335,8 @@ impl ResponseQueue {
         self.ready.notify_one();
     }
 
-    /// Accepts no more operations. The stream ends with `final_status`, if any, after all
-    /// responses.
+    /// Stops the queue from accepting operations. After all remaining responses are sent, the
+    /// response stream ends with `final_status`, if one is given.
     pub fn close(&self, final_status: Option<Status>) {
         let mut inner = self.inner.lock();
         inner.closed = true;
@@ -370,7 +381,8 @@ impl ResponseQueue {
     pub async fn wait_for_capacity(&self) -> bool {
         loop {
             let mut notification = std::pin::pin!(self.capacity_freed.notified());
-            // Registers before the check, so that no notification is missed between check and wait.
+            // Register for notifications before checking the capacity, so that a notification
+            // between the check and the wait isn't missed.
             notification.as_mut().enable();
 
             {
@@ -383,7 +395,8 @@ impl ResponseQueue {
                 }
             }
 
-            // Poll, because memory freed by the connection's other streams sends no notification.
+            // Wake up periodically even without a notification. This queue isn't notified when
+            // other streams on the same connection free memory.
             let _ = timeout(CAPACITY_POLL_INTERVAL, notification).await;
         }
     }
@@ -519,7 +532,8 @@ mod tests {
         let second = queue.open(pending(2));
         assert_ne!(first, second);
 
-        // The entry now belongs to the second slot, so late results for the first slot are ignored.
+        // The second operation now uses the same table entry, so a late reply to the first
+        // operation must be ignored.
         queue.reply(first.0, unknown_outcome());
         queue.complete(first, Err(Failure::from(jeton_wire::Violation::new("f", "d"))));
         let ready = queue.next().await.expect("the first reply is ready");
@@ -618,8 +632,8 @@ mod tests {
             "sending the responses frees capacity"
         );
 
-        // Operations that may return stored values fill the queue by their weight, before any reply
-        // arrives.
+        // An operation that may return stored values uses `VALUE_WEIGHT` units of capacity. So
+        // these operations fill the queue before any reply has arrived.
         for tag in 0..1_000 / VALUE_WEIGHT as u64 + 1 {
             queue.open(PendingOperation { kind: Kind::LookUpRecord, ..pending(tag) });
         }

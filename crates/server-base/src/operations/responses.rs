@@ -22,7 +22,8 @@ pub(crate) struct ResponseWriter {
     pub(crate) mac_keys: Arc<MacKeys>,
 }
 
-/// A response, or the unchanged reply if this node doesn't know the key for its MAC.
+/// The result of converting a reply into a response. Returns the reply unchanged if it issues a
+/// token whose MAC key this node doesn't know yet.
 #[expect(clippy::large_enum_variant, reason = "a box would cost every response an allocation")]
 pub(crate) enum WriteResult {
     Response(Response),
@@ -34,8 +35,8 @@ pub(crate) enum WriteResult {
 type IssuedMac = Option<Option<Mac>>;
 
 impl ResponseWriter {
-    /// Converts a reply into a response. Returns [`WriteResult::KeyUnknown`] if the reply issues a
-    /// token whose MAC key this node doesn't know yet.
+    /// Converts the state machine's reply into a response. Returns [`ReplyConversion::KeyUnknown`]
+    /// if the reply issues a token whose MAC key this node doesn't know yet.
     pub(crate) fn write(
         &self,
         pending: &PendingOperation,

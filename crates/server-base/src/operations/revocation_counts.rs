@@ -28,8 +28,9 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Part of a deadline that is reserved for sending the response.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
-/// Returns the reply if it needs no follow-up. Otherwise starts counting the revoked logins, or
-/// schedules a retry of the revocation, and returns `None`. A draining node doesn't retry.
+/// Finishes a revocation by criteria. Depending on `reply`, it starts counting the revoked logins
+/// or schedules a retry, and returns `None`. If neither is needed, it returns `reply` unchanged. A
+/// node that is shutting down doesn't retry.
 pub(crate) fn count_or_retry(
     services: &Services,
     pending: &PendingOperation,

@@ -44,7 +44,8 @@ pub struct Account {
 }
 
 impl Account {
-    /// Creates a caller's account under the node's account.
+    /// Creates the resource account of one caller. Its usage is also added to `node`, the account
+    /// of the whole node.
     pub(crate) fn for_caller(node: &Arc<Self>) -> Arc<Self> {
         Arc::new(Self { node: Some(Arc::clone(node)), ..Self::default() })
     }
@@ -74,7 +75,8 @@ impl Account {
     ) -> Option<UsageGuard> {
         let previous_usage = self.add(resource, 1);
         let guard = UsageGuard { account: Arc::clone(self), resource, amount: 1 };
-        // Beyond the limit, dropping the guard undoes the increment.
+        // If the limit was already reached, the guard is dropped here, which releases the unit
+        // again.
         (previous_usage < max).then_some(guard)
     }
 
@@ -107,19 +109,20 @@ impl UsageGuard {
         Self { account, resource, amount: 0 }
     }
 
-    /// Adds to the amount.
+    /// Counts `amount` more of the resource as used by this guard.
     pub(crate) fn add(&mut self, amount: usize) {
         self.account.add(self.resource, amount);
         self.amount += amount;
     }
 
-    /// Releases a part of the amount.
+    /// Releases `amount` of the resource that this guard holds.
     pub(crate) fn release(&mut self, amount: usize) {
         self.account.release(self.resource, amount);
         self.amount -= amount;
     }
 
-    /// Moves `amount` into a new guard, acquiring the difference if this guard holds less.
+    /// Moves `amount` of the resource from this guard into a new guard. If this guard holds less
+    /// than `amount`, the missing part is added to the account's usage.
     pub fn split_off(&mut self, amount: usize) -> Self {
         let moved = amount.min(self.amount);
         self.amount -= moved;
@@ -148,9 +151,9 @@ pub(crate) const TRACKED_CALLERS_MAX: usize = 10_000;
 /// The longest delay of a refusal.
 pub(crate) const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(5);
 
-/// Evicts unneeded entries if the map has reached [`TRACKED_CALLERS_MAX`]. If it is still half full
-/// afterwards, clears it completely. Otherwise a caller that keeps inventing names could force a
-/// scan of the map on every insertion.
+/// Evicts unneeded entries if the map has [`TRACKED_CALLERS_MAX`] entries. If the map is still half
+/// full afterwards, clears it completely. Without the clearing, a caller that keeps inventing names
+/// could keep the map full, and force a scan on every insertion.
 pub(crate) fn evict_if_full<K, V>(callers: &mut HashMap<K, V>, is_needed: impl Fn(&V) -> bool) {
     if callers.len() < TRACKED_CALLERS_MAX {
         return;
@@ -162,8 +165,8 @@ pub(crate) fn evict_if_full<K, V>(callers: &mut HashMap<K, V>, is_needed: impl F
     }
 }
 
-/// Returns when to send the next refusal: `interval` after the last one, but between `delay_min`
-/// and [`REFUSAL_DELAY_MAX`] from now.
+/// Returns when to send the next delayed refusal. That is `last + interval`, but no sooner than
+/// `delay_min` and no later than [`REFUSAL_DELAY_MAX`] from now.
 pub(crate) fn next_refusal_time(
     last: Instant,
     interval: Duration,

@@ -7,8 +7,8 @@ use rustix::process::{Resource, getrlimit};
 /// The amount of memory that is assumed if the system reports neither its size nor a limit.
 const FALLBACK_MEMORY_BYTES: u64 = 2 << 30;
 
-/// With less memory than this (1.5 GiB), the state gets only a third of it, so that enough remains
-/// for requests and responses.
+/// The threshold for low memory, 1.5 GiB. If the process may use less than this, the state gets
+/// only a third of the memory, so that enough remains for requests and responses.
 const LOW_MEMORY_BYTES: u64 = 3 << 29;
 
 /// Returns the state's memory budget: half of what this process may use, or a third if memory is

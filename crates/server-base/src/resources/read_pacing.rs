@@ -1,10 +1,10 @@
-//! Meters reads, and paces costly ones by tenant. While a read scans rows, it occupies a thread
-//! that serves all callers, and blocks the apply path.
+//! Measures the cost of reads, and throttles expensive reads per tenant. While a read scans rows,
+//! it occupies a thread that serves all callers, and no command can be applied.
 //!
-//! An expensive step adds to its tenant's [`WorkDebt`] on this node, which is paid off as time
-//! passes. Until then, further reads of the same kind by the same caller are queued, and run one at
-//! a time. All other reads never wait. If only one tenant is active, its expensive reads are slowed
-//! just enough to leave time for its other callers.
+//! Reads run in short steps. The cost of an expensive step is added to its tenant's [`WorkDebt`] on
+//! this node, which drains over time. Until the debt has drained, further reads of the same kind by
+//! the same caller are queued, and run one at a time. Other reads never wait. If only one tenant is
+//! active, its expensive reads are slowed just enough to leave time for its other callers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,14 +25,17 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::calls::failures;
 
-/// A view of the rows that charges reads to a step's budget.
+/// Read access to the rows that counts each access against the work budget of the current read
+/// step.
 pub type MeteredRows<'a, 's> = Metered<'a, &'a View<'s>>;
 
-/// If only one tenant is active, an expensive read adds this multiple of its duration to the
-/// tenant's debt. Such reads can thus occupy a thread for half of the time.
+/// Throttles expensive reads while only one tenant is active. Each such read adds its duration
+/// times this factor to the tenant's [`WorkDebt`]. With a factor of 2, these reads can occupy a
+/// thread for half of the time.
 const SOLE_TENANT_TIME_FACTOR: u32 = 2;
 
-/// Tracks each tenant's recent read cost, and queues its costly readers.
+/// Tracks the cost of each tenant's recent reads, and throttles the callers that run expensive
+/// reads.
 #[derive(Default)]
 pub struct ReadPacer(Mutex<Readers>);
 
@@ -43,18 +46,19 @@ struct Readers {
     costly: BTreeMap<TenantId, CostlyTenant>,
 }
 
-/// The cost of a read step that exceeded the ordinary budget.
+/// The cost of a read step that was expensive enough to cause throttling.
 struct CostlyRead {
     work: Work,
     duration: Duration,
-    /// Whether other tenants send commands to this node.
+    /// Whether tenants other than the reading tenant are sending commands to this node.
     has_other_writers: bool,
 }
 
 #[derive(Default)]
 struct CostlyTenant {
     debt: WorkDebt,
-    /// The caller ids and operation kinds of the tenant's costly reads.
+    /// The pairs of caller id and operation kind that have run expensive reads in this tenant. Only
+    /// reads that match a pair are throttled.
     readers: BTreeSet<(u64, &'static str)>,
     queue: Arc<tokio::sync::Mutex<()>>,
 }
@@ -76,11 +80,13 @@ pub struct PacedReads<'a> {
     pub kind: &'static str,
 }
 
-/// Permission to run one step. The next queued reader waits until it is dropped.
+/// Permission to run one step of a read. If the read is throttled, the tenant's next throttled read
+/// waits until this permit is dropped.
 pub(crate) type ReadPermit = Option<OwnedMutexGuard<()>>;
 
 impl ReadPacer {
-    /// Adds an expensive step to the tenant's debt, and marks its reader for throttling.
+    /// Adds the cost of an expensive read step to the tenant's [`WorkDebt`]. Further reads with the
+    /// same `reader` (caller id and operation kind) wait until that debt has drained.
     fn charge(&self, tenant: &TenantId, reader: (u64, &'static str), step: &CostlyRead) {
         let Readers { recent, costly: tenants } = &mut *self.0.lock();
         let now = Instant::now();
@@ -99,7 +105,8 @@ impl ReadPacer {
         state.readers.insert(reader);
     }
 
-    /// Waits until a reader may run a step. Returns `None` if the deadline passes first.
+    /// Waits until throttling allows the next step of a read. `reader` is the caller's id and the
+    /// operation's kind. Returns `None` if the deadline passes first.
     async fn acquire(
         &self,
         tenant: &TenantId,
@@ -115,7 +122,7 @@ impl ReadPacer {
             readers.costly.get(tenant).filter(must_wait).map(|state| Arc::clone(&state.queue))
         };
 
-        // A reader that is not throttled may run at once, without a lock.
+        // A read that is not throttled may run at once, without locking the tenant's queue.
         let Some(queue) = queue else { return Some(None) };
 
         let wait = async {
@@ -128,19 +135,21 @@ impl ReadPacer {
             Some(permit)
         };
 
-        // Box the slow path, so that the future stays small for all other reads.
+        // Box the future that waits, so that it doesn't enlarge the futures of reads that aren't
+        // throttled.
         Box::pin(timeout_at(deadline, wait)).await.ok()
     }
 }
 
 impl PacedReads<'_> {
-    /// Waits until the next step may run. Hold the permit until the step has finished.
+    /// Waits until throttling allows the next step of the read. Hold the returned permit until that
+    /// step has finished.
     pub async fn acquire(&self, deadline: Instant) -> Result<ReadPermit, Failure> {
         let permit = self.pacer.acquire(self.tenant, (self.caller_id, self.kind), deadline).await;
         permit.ok_or_else(failures::reads_too_costly)
     }
 
-    /// Runs one step with a budget of `max`.
+    /// Runs `query` on the rows as one step of a read, with `max` as its work budget.
     pub fn read_rows<T>(
         &self,
         max: Work,
@@ -175,7 +184,8 @@ mod tests {
         pacer.charge(&noisy, (1, "list"), &step);
         assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_some());
 
-        // Once another tenant has read, the same step is charged for its work, and causes a wait.
+        // Now another tenant is active. The same read is therefore charged for its work instead of
+        // only its duration, and the next read has to wait.
         assert!(pacer.acquire(&quiet, (2, "get"), start).await.is_some());
         pacer.charge(&noisy, (1, "list"), &step);
         assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_none());

@@ -1,5 +1,5 @@
-//! Equal shares of a scarce resource. An owner that has exhausted its share waits without blocking
-//! other owners.
+//! Gives each owner, such as a tenant or caller, the same allowance of a scarce resource. An owner
+//! that has used up its allowance waits, without blocking other owners.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -7,19 +7,21 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// One semaphore per active owner, all of the same size.
+/// Limits each owner, such as a tenant or caller, to the same number of permits, with one semaphore
+/// per active owner.
 pub struct Shares<Owner> {
     share_size: u32,
     by_owner: Mutex<BTreeMap<Owner, Weak<Semaphore>>>,
 }
 
 impl<Owner: Ord + Clone> Shares<Owner> {
-    /// Creates shares of `share_size` units each.
+    /// Creates the semaphores, which give each owner `share_size` permits.
     pub fn new(share_size: u32) -> Self {
         Self { share_size, by_owner: Mutex::default() }
     }
 
-    /// Acquires `units` from the owner's share, or the whole share if it is smaller.
+    /// Acquires `units` permits from the owner's semaphore. If `units` exceeds the semaphore's
+    /// size, acquires all of its permits.
     pub async fn acquire(&self, owner: &Owner, units: u32) -> OwnedSemaphorePermit {
         let permit = self.semaphore(owner).acquire_many_owned(units.min(self.share_size)).await;
         permit.expect("the semaphore is never closed")
@@ -49,7 +51,7 @@ mod tests {
         assert!(shares.acquire(&"loud", 1).now_or_never().is_none());
         assert!(shares.acquire(&"quiet", 3).now_or_never().is_some());
 
-        // Creating a new share removes the shares that have no permits in use.
+        // Creating a semaphore for a new owner removes the semaphores that have no permits in use.
         drop(permit);
         let _permit = shares.acquire(&"third", 1).await;
         assert_eq!(shares.by_owner.lock().keys().collect::<Vec<_>>(), [&"third"]);

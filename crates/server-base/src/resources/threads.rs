@@ -1,5 +1,5 @@
-//! Runs CPU-bound work on blocking threads, so that connections are served meanwhile. Each tenant
-//! may use one thread for every two cores.
+//! Runs CPU-bound work on blocking threads, so that the async runtime keeps serving connections.
+//! One tenant may use at most half as many threads as the machine has cores.
 
 use std::num::NonZero;
 
@@ -26,8 +26,8 @@ impl Threads {
         tenant: &TenantId,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        // The permit moves into the task, because the work continues even if this future is
-        // cancelled.
+        // Move the permit into the blocking task. The work continues even if this future is
+        // cancelled, so it must keep counting towards the tenant's thread limit.
         let permit = self.0.acquire(tenant, 1).await;
         let task = tokio::task::spawn_blocking(move || (work(), drop(permit)).0);
         task.await.map_err(|error| {

@@ -31,7 +31,8 @@ use tonic::body::Body;
 use crate::resources::accounts::Resource::ResponseBytes;
 use crate::resources::accounts::{Account, UsageGuard};
 
-/// How many pages of listings one connection may buffer. It is enough to keep the connection busy.
+/// The maximum number of pages of list results that one connection may buffer. The number is high
+/// enough to keep the connection busy.
 pub(crate) const PAGES_MAX: usize = 16;
 /// The maximum size of one connection's unread responses, which is twice the size of [`PAGES_MAX`]
 /// pages. Beyond it, reads from storage for that connection wait.
@@ -52,7 +53,7 @@ pub(crate) const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// until the caller has read it.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Path fragments of services whose responses are streams with their own limits.
+/// Path fragments of the services that stream their responses and limit their buffering themselves.
 const STREAMING_SERVICES: [&str; 5] = [
     "AuditService/ReadAuditLog",
     "WatchService/",
@@ -66,16 +67,17 @@ pub struct UnreadResponses {
     account: Arc<Account>,
     /// The limit for the responses on all connections together, in bytes.
     bytes_max: usize,
-    /// Permits for buffering pages of listings: the first semaphore for unary calls, and the second
-    /// for pipelines. They are separate because a pipeline may need a permit while a call holds
-    /// one.
+    /// Semaphores that limit how many pages of list results the connection may buffer. The first is
+    /// for unary calls, and the second for pipelines. They are separate because a pipeline may need
+    /// a permit while a unary call holds one.
     pages: [Arc<Semaphore>; 2],
     responses: Mutex<BufferedResponses>,
 }
 
 struct BufferedResponses {
     count: usize,
-    /// When the caller last read something, or when the first response became ready.
+    /// When the caller last received response bytes. Until it has received any, this is when the
+    /// first response became ready.
     last_read_at: Instant,
 }
 
@@ -104,13 +106,14 @@ pub(crate) enum ReaderState {
     Stalled,
 }
 
-/// Whether the method returns a stream with its own limits.
+/// Returns whether the method at `path` streams its responses and limits their buffering itself, as
+/// a watch does.
 pub fn is_stream(path: &str) -> bool {
     STREAMING_SERVICES.iter().any(|service| path.contains(service))
 }
 
-/// Whether the method's response may be as large as a page: a listing, or the JSON responses to
-/// several operations.
+/// Returns whether the method's response counts as a page, of which a connection may buffer only a
+/// few. That applies to `List…` and `Find…` methods, and to a JSON batch of operations.
 pub fn is_page(path: &str) -> bool {
     if path == "/v1/PipelineService/Pipeline" {
         return true;
@@ -131,12 +134,14 @@ impl UnreadResponses {
         Self::new(Arc::default(), usize::MAX)
     }
 
-    /// Acquires a page permit for a unary call. Returns `None` on timeout.
+    /// Waits for permission to buffer one more page of list results for a unary call. Returns
+    /// `None` on timeout.
     pub async fn acquire_page(&self, deadline: Instant) -> Option<OwnedSemaphorePermit> {
         acquire_permit(&self.pages[0], deadline).await
     }
 
-    /// Acquires a page permit for a pipeline. Returns `None` on timeout.
+    /// Waits for permission to buffer one more page of list results for a pipeline. Returns `None`
+    /// on timeout.
     pub(crate) async fn acquire_pipeline_page(
         &self,
         deadline: Instant,
@@ -161,8 +166,8 @@ impl UnreadResponses {
         bytes < PRESSURE_SHARE_BYTES || !self.is_under_pressure()
     }
 
-    /// Resolves when a blocked write must be aborted, because the connection exceeds its share
-    /// under memory pressure.
+    /// Waits until the node is short of memory for responses while this connection buffers more
+    /// than it is allowed. A write that is blocked on the connection must then be aborted.
     pub async fn wait_for_eviction(&self) {
         loop {
             sleep(PRESSURE_STALL_TIMEOUT).await;
@@ -212,8 +217,8 @@ impl UnreadResponses {
         mut body: Body,
         page: Option<OwnedSemaphorePermit>,
     ) -> Body {
-        // Poll the first frame now, to count its bytes at once. Most bodies are already complete,
-        // but reveal their size only when polled.
+        // Read the body's first frame now, so that its bytes count as unread at once. Most bodies
+        // are already fully in memory, but reveal their size only when polled.
         let mut first_frame = None;
         let mut cx = Context::from_waker(Waker::noop());
         if let Poll::Ready(frame) = Pin::new(&mut body).poll_frame(&mut cx) {
@@ -251,12 +256,13 @@ async fn acquire_permit(pages: &Arc<Semaphore>, deadline: Instant) -> Option<Own
 
 struct CountedBody {
     body: Body,
-    /// The first frame, if it was polled before the caller asked for it.
+    /// The body's first frame, if it was read ahead to learn its size and hasn't been sent yet.
     first_frame: Option<Option<FrameResult>>,
-    /// The rest of the frame that is being sent.
+    /// The bytes of the current body frame that have not been passed to the transport yet.
     rest: Bytes,
     unread: Arc<UnreadResponses>,
-    /// Counts the current frame as unread. `None` while the next frame is pending.
+    /// Counts the current body frame as not yet received by the caller. `None` while the body's
+    /// next frame isn't ready.
     guard: Option<ResponseGuard>,
     _page: Option<OwnedSemaphorePermit>,
 }

@@ -172,8 +172,9 @@ fn sort_and_dedup(events: &mut Vec<EventSummary>) {
 
     let mut seen = BTreeSet::new();
     events.retain(|summary| {
-        // Sign-ins and refreshes are identified by their time, other events by their position.
-        // Capping the rank at 2 gives a theft and its revocation the same key.
+        // Build the key that detects duplicate events. Sign-ins and refreshes (ranks 0 and 1) are
+        // identified by their time, and other events by their position. All higher ranks count as
+        // 2, so that a theft and the revocation that it caused get the same key.
         let when = if rank(summary) < 2 { summary.at_unix_ms } else { summary.position };
         seen.insert((summary.family.clone(), rank(summary).min(2), when))
     });

@@ -81,13 +81,15 @@ pub(in super::super) fn parse(
     Ok(EncodedMessage { bytes, has_proto_names: state.has_proto_names.get(), present_fields })
 }
 
-/// Describes a parse error without quoting the request's values, as serde's messages would.
+/// Describes a JSON parse error. Unlike serde's own messages, the description never quotes values
+/// from the request.
 fn describe_error(error: &serde_json::Error) -> String {
     if !error.is_data() {
         return "no JSON".to_owned();
     }
 
-    // Remove the position that serde appends. Only this module's own messages are passed on.
+    // Remove the line and column that serde appends to the message. Return the message only if this
+    // module wrote it, because serde's own messages may quote values.
     let message = error.to_string();
     let message = message.split(" at line ").next().unwrap_or_default();
     if message.starts_with(UNKNOWN_FIELD)
@@ -167,7 +169,8 @@ impl<'de> Visitor<'de> for Message<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<u128, A::Error> {
         let Self { schema, out, state } = self;
-        // These are bit sets. A field with the value `null` is seen, but is not present.
+        // The next three variables are bit sets. A field whose value is `null` is added to
+        // `seen_fields`, but not to `present_fields`.
         let mut seen_fields = 0_u128;
         let mut present_fields = 0_u128;
         let mut present_oneofs = 0_u128;
@@ -222,7 +225,8 @@ fn field_index<E: Error>(
     Ok(*index)
 }
 
-/// Visitor that encodes a member's value or a list element. Returns `false` for `null`.
+/// A serde visitor that encodes one JSON value as a protobuf field or list element. Its result is
+/// `false` if the value is `null`.
 struct Value<'a> {
     field: &'a Field,
     /// Whether the value is an element of a list. An element can't be `null` or another list.

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 /// Number of buckets that subjects are hashed into.
 const BUCKETS: u16 = 4_096;
-/// Key prefix of unsorted blocks.
+/// The storage key prefix of blocks whose events are in order of arrival, and not yet sorted into
+/// buckets by subject.
 pub(super) const UNSORTED_PREFIX: Prefix = [0xff; 2];
 const HASH_BYTES: usize = 16;
 
-/// The prefix of a block's key: a bucket, or [`UNSORTED_PREFIX`].
+/// The prefix of the storage key of a block of events: the number of the bucket that its subjects
+/// hash to, or [`UNSORTED_PREFIX`].
 pub(super) type Prefix = [u8; 2];
 /// The keyed hash of an event's tenant and subject.
 pub(super) type SubjectHash = [u8; HASH_BYTES];

@@ -14,7 +14,8 @@ use tracing::warn;
 
 use super::secrets::HistoryKeys;
 
-/// The delay after a pass, as a multiple of the pass's duration, within the bounds below.
+/// The delay after a compaction pass, as a multiple of the time that the pass took. The delay is
+/// clamped between `PASS_DELAY_MIN` and `PASS_DELAY_MAX`.
 const PASS_DELAY_FACTOR: u32 = 9;
 const PASS_DELAY_MIN: Duration = Duration::from_secs(10);
 const PASS_DELAY_MAX: Duration = Duration::from_secs(3_600);
@@ -31,15 +32,16 @@ pub(super) struct Compactor {
     /// Whether a compaction pass has been requested, or the last pass has failed.
     is_due: bool,
     not_before: Instant,
-    /// The start time and waiters of the running pass.
+    /// When the running compaction pass started, and the callers that wait for its result.
     running: Option<(Instant, Vec<CompactionWaiter>)>,
-    /// Waiters for the next pass. If there are any, it starts without delay.
+    /// The callers that wait for the next compaction pass. If there are any, that pass starts
+    /// without the usual delay.
     waiters: Vec<CompactionWaiter>,
 }
 
 impl Compactor {
-    /// Creates a compactor whose first pass is due at once, in case a restart has interrupted a
-    /// pass.
+    /// Creates a compactor that runs its first compaction pass at once, in case the node's restart
+    /// has interrupted an earlier pass.
     pub(super) fn new() -> Self {
         Self { is_due: true, not_before: Instant::now(), running: None, waiters: Vec::new() }
     }
@@ -52,17 +54,19 @@ impl Compactor {
         self.waiters.extend(waiter);
     }
 
-    /// Returns whether a pass is running, or a caller waits for one. If so, `run_slice` should be
-    /// called again soon.
+    /// Returns whether a compaction pass is running, or a caller is waiting for the next pass. If
+    /// so, `run_slice` should be called again soon.
     pub(super) fn is_busy(&self) -> bool {
         self.running.is_some() || !self.waiters.is_empty()
     }
 
-    /// Compacts for one time slice, if a pass is running or due.
+    /// Compacts the history's files for about [`TIME_SLICE`], if a compaction pass is running or
+    /// due.
     pub(super) fn run_slice(&mut self, store: &mut History, secrets: &mut HistoryKeys) {
         let now = Instant::now();
 
-        // `Ok(true)` means that there is something to compact, which holds for a pass in progress.
+        // `Ok(true)` means that there are files to compact. It is the initial value, because a
+        // compaction pass that is already running needs no new plan.
         let mut plan_result = Ok(true);
         if self.running.is_none() {
             if !self.is_due || (now < self.not_before && self.waiters.is_empty()) {

@@ -59,7 +59,7 @@ struct RetiredKeys {
     name_key: Key,
     /// The encryption key, or `None` once no block needs it.
     value_key: Option<Key>,
-    /// The last day that may contain hashes made with `name_key`.
+    /// The last day whose stored events may contain tenant and subject hashes made with `name_key`.
     last_day: u64,
 }
 
@@ -79,15 +79,15 @@ impl HistoryKeys {
         let content = Zeroizing::new(disk.open(&path)?.read_all()?);
         let (secret, mut retired) = decode(&content).ok_or(io::ErrorKind::InvalidData)?;
 
-        // Discard the retired keys that no stored day needs any more.
+        // Discard each retired key once no stored events are encrypted or hashed with it any more.
         retired.retain(|keys| keys.value_key.is_some() || keys.last_day >= days.0);
 
         // A crash may have left a temporary file that contains retired keys.
         disk::remove_if_exists(disk.as_ref(), &path.with_extension("tmp"))?;
 
         let must_replace = match disk.encryption() {
-            // The file has the format of release 0.2.0, which never replaced its secret. That
-            // secret may once have been stored unencrypted.
+            // Replace the secret if the key file has the format of release 0.2.0. That release
+            // never replaced the secret, so it may date from a time when the disk was unencrypted.
             Some(disk) if disk.encrypts() && content.len() == KEY_BYTES => true,
             Some(disk) => disk.is_outdated(&path)?,
             None => false,
@@ -100,7 +100,8 @@ impl HistoryKeys {
             return Ok(secrets);
         }
 
-        // Start a key change. The marker file must be durable before the key file is replaced.
+        // Begin replacing the history's keys. The marker file `REKEYING` must be durable before the
+        // key file is replaced, so that a crash can't hide the unfinished change.
         disk.open_or_create(&dir.join(LOGINS_REKEYING))?;
         disk.sync_dir(dir)?;
 
@@ -138,7 +139,8 @@ impl HistoryKeys {
         self.retired.iter().any(|keys| keys.value_key.is_some())
     }
 
-    /// Discards the retired value keys, after all blocks were [re-encrypted](Self::reencrypt).
+    /// Discards the retired encryption keys. Call this after all blocks of events have been
+    /// [re-encrypted](Self::reencrypt).
     pub(super) fn finish_rekeying(&mut self) -> io::Result<()> {
         let value_keys: Vec<_> =
             self.retired.iter_mut().map(|keys| keys.value_key.take()).collect();
@@ -146,7 +148,8 @@ impl HistoryKeys {
         let result =
             self.write().and_then(|()| disk::remove_if_exists(self.disk.as_ref(), &marker));
         if result.is_err() {
-            // Restore the keys, so that the next pass retries.
+            // Saving the key file has failed. Restore the retired encryption keys in memory, so
+            // that the next compaction pass tries again to discard them.
             self.retired
                 .iter_mut()
                 .zip(value_keys)
@@ -160,7 +163,8 @@ impl HistoryKeys {
         hash(&self.name_key, tenant, subject)
     }
 
-    /// Returns the subject's hashes under the current key and all retired keys.
+    /// Returns the keyed hashes under which a subject's events may be stored: one for the current
+    /// hash key, and one for each retired hash key.
     pub(super) fn hashes(
         &self,
         tenant: &TenantId,
@@ -205,7 +209,7 @@ fn random_key() -> io::Result<Key> {
 }
 
 fn decode(content: &[u8]) -> Option<(Key, Vec<RetiredKeys>)> {
-    // The first format consists only of the secret.
+    // In the key file's original format, the whole content is the secret.
     if let Ok(secret) = content.try_into() {
         return Some((Key::new(secret), Vec::new()));
     }

@@ -41,8 +41,8 @@ pub(super) fn find(
     (matching_events.into_values().rev().take(EVENTS_MAX).collect(), since)
 }
 
-/// Rewrites the blocks without each erased subject's events, up to the position of its erasure. The
-/// old versions of the blocks remain in the files until the next compaction.
+/// Removes each erased subject's events, up to the position of its erasure, by rewriting the blocks
+/// that contain them. The old versions of the blocks remain in the files until the next compaction.
 pub(super) fn erase(
     store: &mut history::History,
     secrets: &HistoryKeys,
@@ -64,7 +64,8 @@ pub(super) fn erase(
     };
 
     store.rewrite(&prefixes(erase_up_to.keys()), |(key, value)| {
-        // Empty an unreadable block, because it could contain erased events.
+        // If a block can't be decrypted, discard its content, because it could contain events of an
+        // erased subject.
         let Some(block) = secrets.open(key, value) else {
             return (!value.is_empty()).then(Vec::new);
         };
@@ -78,7 +79,8 @@ pub(super) fn erase(
         events(&block)
             .filter(is_retained)
             .for_each(|(subject_hash, event)| append(&mut remaining, subject_hash, event));
-        // If no nonce can be generated, drop the whole block.
+        // Encryption fails if no random nonce is available. Discard the whole block in that case,
+        // so that the erased events are still removed.
         Some(secrets.seal(key, remaining).unwrap_or_default())
     })
 }

@@ -21,7 +21,8 @@ use super::{HistoryResult, Job, PendingChanges, WriterQueue};
 
 /// How often new events are written.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the thread waits for a job between slices of compaction.
+/// While a compaction is in progress, how long the history thread waits for other jobs before it
+/// continues compacting.
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Backoff after a failed erasure.
 const ERASE_BACKOFF: DurationMs = DurationMs::from_secs(60);
@@ -50,7 +51,8 @@ impl HistoryThread {
             Err(error) => return warn!(%error, "the history of logins can't be started"),
         };
         let mut compactor = Compactor::new();
-        // Ignore an error here. It recurs in the loop below, which logs it.
+        // Ignore an error here. The loop below opens today's files again, and logs the error if it
+        // persists.
         let _ = store.open_today(self.since);
 
         let mut writer = BlockWriter::new(self.since);
@@ -91,13 +93,13 @@ impl HistoryThread {
             let is_compaction_requested = matches!(job, Ok(Job::Compact(_)));
             let must_erase =
                 !erasures.is_empty() && (now >= erase_not_before || is_compaction_requested);
-            // Sorting empties the writer's buffers, which must happen before erasing, compacting or
-            // closing.
+            // The writer's buffers must be empty before the thread erases subjects, compacts files
+            // or closes. Sorting the events into their subjects' buckets empties those buffers.
             let must_sort =
                 must_erase || !matches!(job, Ok(Job::Find(..)) | Err(RecvTimeoutError::Timeout));
 
-            // Open today's files even if there are no events, because doing so removes expired
-            // days.
+            // Open today's history files even if there are no events to write, because opening them
+            // also deletes the files of expired days.
             let open_result = store.open_today(now);
             let write_result = writer.write(&secrets, &mut store, now, must_sort);
             match open_result.and(write_result) {

@@ -15,7 +15,8 @@ use prost::Message as _;
 use super::block::{Prefix, SubjectHash, UNSORTED_PREFIX, append, bucket, events};
 use super::secrets::HistoryKeys;
 
-/// How often events are sorted into buckets, unless [`UNSORTED_EVENTS_MAX`] is reached first.
+/// The interval at which recent login events are rewritten in buckets by subject. They are
+/// rewritten earlier if [`UNSORTED_EVENTS_MAX`] events have accumulated.
 const SORT_INTERVAL: DurationMs = DurationMs::from_secs(60);
 const UNSORTED_EVENTS_MAX: usize = 32_768;
 /// Target size of a block. sled stores much larger values in separate files.
@@ -27,7 +28,8 @@ pub(super) struct BlockWriter {
     buckets: BTreeMap<Prefix, Vec<u8>>,
     /// The number of events in `buckets`.
     buffered_events: usize,
-    /// Keys of the stored unsorted blocks, which the next sort replaces.
+    /// The storage keys of the blocks that were written in order of arrival. These blocks are
+    /// replaced when their events are sorted into buckets.
     unsorted_keys: Vec<Vec<u8>>,
     next_sort: UnixMs,
     last_key: u64,
@@ -59,9 +61,10 @@ impl BlockWriter {
         self.append(&secrets.hash(&tenant, Some(&subject)), &event);
 
         if matches!(event.kind, Some(Kind::Reused(_))) {
-            // Store a second copy under the tenant alone, for queries of all reuses. Erasing a
-            // subject doesn't remove this copy, so it omits the fields that identify the subject.
-            // The family id is kept, because only the replicated state can map it to a subject.
+            // Store a second copy of a reuse event, indexed only by tenant, so that all token
+            // reuses of a tenant can be listed. Erasing a subject doesn't remove this copy, so the
+            // copy omits the fields that identify the subject. It keeps the family id, which
+            // reveals the subject only through the replicated state.
             let v1::LoginEvent { position, at_unix_ms, client, kind, release, family_id, .. } =
                 event;
             let defaults = v1::LoginEvent::default();
@@ -106,7 +109,8 @@ impl BlockWriter {
                 self.seal_blocks(secrets, *bucket, block, now, &mut entries)?;
             }
 
-            // The sorted blocks replace all unsorted blocks that were written since the last sort.
+            // The blocks sorted by subject replace all blocks that were written in order of arrival
+            // since the last sort.
             let unsorted_keys = std::mem::take(&mut self.unsorted_keys);
             if entries.is_empty() && unsorted_keys.is_empty() {
                 return Ok(());
@@ -123,7 +127,8 @@ impl BlockWriter {
         let mut entries = Vec::new();
         self.seal_blocks(secrets, UNSORTED_PREFIX, &unsorted, now, &mut entries)?;
         self.unsorted_keys.extend(entries.iter().map(|(key, _)| key.clone()));
-        // If this write fails, the next sort may still store the events.
+        // If this write fails, the events stay buffered, and may still be stored when they are next
+        // sorted into buckets.
         store.put(now, entries, Vec::new())
     }
 
@@ -142,8 +147,8 @@ impl BlockWriter {
         while let Some((subject_hash, event)) = remaining.next() {
             append(&mut block, subject_hash, event);
             if block.len() >= BLOCK_BYTES || remaining.peek().is_none() {
-                // The key is a timestamp that always increases, so it is unique even if the clock
-                // is set back.
+                // The block's storage key is the current time, but always greater than the previous
+                // key. Keys thus stay unique even if the clock is set back.
                 self.last_key = now.0.max(self.last_key + 1);
                 let key = [&prefix[..], &self.last_key.to_be_bytes()].concat();
                 let value = secrets.seal(&key, std::mem::take(&mut block))?;

@@ -18,7 +18,8 @@ use super::rows::{ReadError, RowReader};
 use super::{PendingRead, Reader, queries};
 use crate::operations::response_queue::ResponseQueue;
 
-/// Whether a request is eligible for a local check. A request with an explicit consistency is not.
+/// Returns whether a request may be served as a local check, that is, without a read barrier.
+/// Returns `false` if the request specifies its consistency.
 pub(crate) fn may_be_check(request: &Request) -> bool {
     let consistency = match request {
         Request::CheckAccess(request) => request.consistency,
@@ -33,12 +34,12 @@ impl Reader {
     /// Serves a read locally if that is allowed. Returns whether it was served.
     pub(super) async fn check_locally(&self, pending: &PendingRead, queue: &ResponseQueue) -> bool {
         let kind = match &pending.read.query {
-            // Client libraries send empty claims to learn the cluster's current position, which
-            // needs a barrier.
+            // Don't serve a check with empty claims locally. Client libraries send such a check to
+            // learn the cluster's current position, which requires a read barrier.
             Query::Access(tokens) if !tokens.contains(&AccessClaims::default()) => None,
             Query::Session(_) => None,
-            // A lookup by index key is not eligible, because even creating a record can change its
-            // result.
+            // Only a lookup by a record's own key may skip the read barrier. A lookup by index key
+            // may not, because creating another record can change its result.
             Query::Record { kind, by: RecordName::Key(_), include_suspended: false } => Some(kind),
             _ => return false,
         };
@@ -73,9 +74,9 @@ impl Reader {
 
         match &pending.read.query {
             Query::Access(tokens) => {
-                // A family that is about to expire needs a barrier. A cap revokes expired families
-                // without reporting it, so that revocation doesn't wait until all nodes have
-                // applied it.
+                // If a token's family is about to expire, fall back to a read barrier. Local checks
+                // rely on revocations waiting until all nodes have applied them. But a cap revokes
+                // expired families without reporting it, and so without that wait.
                 for family in tokens.iter().filter_map(|token| token.family) {
                     match rows
                         .paced_step(|tables| read::family(tables, after_margin, tenant, family))

@@ -79,8 +79,8 @@ pub(super) fn family_by_token(
     Ok(Response::GetFamily(get_family::encode_response(rows.read_mark, family)?))
 }
 
-/// Fails unless a token is genuine. The read barrier has already passed, so an unknown token is
-/// refused without a second attempt.
+/// Fails unless the presented token is genuine. This node has already caught up through a read
+/// barrier, so it can refuse an unknown token without checking again.
 fn verify_token(
     rows: &RowReader<'_>,
     keys: &MacKeys,
@@ -94,8 +94,8 @@ fn verify_token(
     }
 }
 
-/// The maximum number of access tokens checked in one step. A step also ends when its work budget
-/// is spent, but most checks read only a few rows.
+/// The maximum number of access tokens that are checked in one step, during which no command is
+/// applied. A step also ends when its work budget is spent, but most checks read only a few rows.
 const CHECKS_PER_STEP: usize = 8;
 
 pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
@@ -105,7 +105,8 @@ pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Rea
 }
 
 /// Returns the earliest issue time that an access token of this cluster can have
-/// ([`Node::token_horizon`]), or `None` if none of the tokens predates the cluster.
+/// ([`Node::token_horizon`]). Skips that lookup and returns `None` if none of `tokens` was issued
+/// before the cluster was formed.
 fn horizon_for(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Result<Option<UnixMs>, ReadError> {
     let node = rows.reads.node;
     let formed_at = node.formed_at();
@@ -116,8 +117,9 @@ fn horizon_for(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Result<Option<U
     Ok(Some(read_state(node, |tables, meta| node.token_horizon(tables, meta, rows.tenant))?))
 }
 
-/// Checks tokens against the recorded revocations. A token that predates `horizon` is denied too,
-/// because the cluster can't know whether it was revoked.
+/// Checks access tokens against the recorded revocations. `horizon` is the earliest issue time that
+/// a token of this cluster can have. Older tokens are denied too, because the cluster can't know
+/// whether they were revoked.
 fn check_tokens(
     rows: &RowReader<'_>,
     tables: &dyn ReadTables,
@@ -135,8 +137,9 @@ fn check_tokens(
     Ok(verdicts)
 }
 
-/// Checks access tokens in short steps, because no command is applied during a step. Later steps
-/// may see a state that is newer than the read point, but never an older one.
+/// Checks access tokens a few at a time, because no command can be applied while rows are being
+/// read. Later tokens may be checked against a newer state than the read's consistency requires,
+/// but never against an older state.
 pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
     let horizon = horizon_for(&rows, tokens)?;
     let mut verdicts = Vec::with_capacity(tokens.len());
@@ -309,7 +312,8 @@ pub(super) fn lock(rows: &RowReader<'_>, lock: &LockName) -> ReadResult {
     Ok(Response::GetLock(get_lock::encode_response(rows.read_mark, &lock)))
 }
 
-/// Returns a flight's result, or `None` if it is in progress and the caller wants to wait.
+/// Reads the result that a lock's holder has published (single flight). Returns `None` if the
+/// holder is still working and the caller wants to wait.
 pub(super) fn flight(rows: &RowReader<'_>, request: &FlightQuery) -> Option<ReadResult> {
     let FlightQuery { lock, after, wait } = request;
     let flight =
@@ -321,7 +325,8 @@ pub(super) fn flight(rows: &RowReader<'_>, request: &FlightQuery) -> Option<Read
     }
 }
 
-/// Builds the waiter for a caller that awaits a flight's result.
+/// Builds the entry for a caller that waits until a lock's holder publishes its result (single
+/// flight).
 pub(super) fn flight_waiter(
     pending: &PendingRead,
     request: &FlightQuery,

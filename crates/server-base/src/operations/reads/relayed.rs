@@ -52,7 +52,8 @@ impl Reader {
             }
             Some(response) => queue.complete_page(pending.slot, Ok(response), permit),
             None => {
-                // The leader sent no usable response. The local read acquires its own page permit.
+                // The leader sent no usable response, so serve the read on this node. Release the
+                // permit for buffering a page first, because the local read acquires its own.
                 drop(permit);
                 self.serve_group(Consistency::Linearizable, &[pending], queue).await;
             }

@@ -42,7 +42,7 @@ impl From<Failure> for ReadError {
     }
 }
 
-/// Reads rows for one caller, in short and metered steps.
+/// Reads rows for one caller in short steps, and measures the work of each step.
 pub(crate) struct RowReader<'a> {
     pub(super) reads: PacedReads<'a>,
     pub(crate) tenant: &'a TenantId,
@@ -65,7 +65,8 @@ impl<'a> RowReader<'a> {
         }
     }
 
-    /// Runs a single-step read. The caller must already hold the pacer's permit.
+    /// Runs a short query in one step, without waiting. The calling code must already hold a permit
+    /// from [`PacedReads::acquire`], which throttles expensive reads.
     pub(crate) fn read_rows<T>(
         &self,
         query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
@@ -92,7 +93,7 @@ impl<'a> RowReader<'a> {
         self.run_step(Work::STEP, |rows, _| query(rows))
     }
 
-    /// Runs one step, unless the deadline has passed.
+    /// Runs one short step of a query on the rows. Fails if the read's deadline has passed.
     fn run_step<T>(
         &self,
         budget: Work,
@@ -104,8 +105,8 @@ impl<'a> RowReader<'a> {
         Ok(self.reads.read_rows(budget, query).map_err(|error| state_unreadable(&error))??)
     }
 
-    /// Reads a page of at most `rows_max` rows after the cursor `after`. `fetch` returns a
-    /// limited number of rows after a key.
+    /// Reads a page of at most `rows_max` rows after the cursor `after`. Calls `fetch` repeatedly
+    /// to read the next few rows after a given key.
     pub(crate) async fn page<Row, Key>(
         &self,
         mut after: Option<Key>,
