@@ -281,7 +281,8 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
         }
     }
 
-    // Add the new certificates. One that is already listed keeps its revocation time.
+    // Add the newly revoked certificates to the revocation list. A certificate that is already
+    // listed keeps its original revocation time.
     for path in certificates {
         let text = read(path)?;
         let parsed = parse_x509_pem(text.as_bytes());

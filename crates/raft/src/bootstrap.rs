@@ -178,9 +178,9 @@ pub async fn bootstrap_node(
     clock: Arc<dyn Clock>,
     progress: &Arc<StartProgress>,
 ) -> Result<BootstrapOutcome, BootstrapError> {
-    // A node that is already a member ignores the flags, which may contain outdated addresses. It
-    // must never report `Phase::Waiting`, because operators are advised that it is safe to empty a
-    // waiting node's directory.
+    // A node that is already a member ignores the bootstrap flags, which may contain outdated
+    // addresses. Such a node must never report `Phase::Waiting`: operators are advised that they
+    // may empty the data directory of a waiting node, which would destroy this member's data.
     if let Some(identity) = join_handler.identity().filter(|_| join_handler.is_formed()) {
         progress.update(|state| {
             (state.phase, state.identity) = (Phase::Recovering, Some(identity));
@@ -190,7 +190,8 @@ pub async fn bootstrap_node(
 
     let first_members = first_members(&progress.flags, &join_handler.member().peer_addr)?;
     let uses_discovery = progress.flags.uses_discovery();
-    // With DNS discovery the members are not known yet, so the node waits as for `cluster init`.
+    // With DNS discovery, the initial members are not known yet. So set `expect` to 0, which makes
+    // the node wait in the same way as it waits for `cluster init`.
     let expect = if uses_discovery { 0 } else { progress.flags.expect };
     join_handler.set_expected_members(expect, first_members.clone());
 
@@ -232,15 +233,16 @@ pub enum BootstrapError {
          as a new one (jeton cluster add {address} --voter)"
     )]
     LostDisk { cluster: ClusterId, node: NodeId, address: String },
-    /// This node formed a cluster that is now running, but has lost its log. Its `STAMP` file
-    /// exists, but doesn't record that the node took part in consensus.
+    /// This node has lost its log since it formed a cluster, and that cluster is still running. The
+    /// loss was not detected locally, because the node's `STAMP` file doesn't record that the node
+    /// ever took part in consensus.
     #[error(
         "cluster {cluster} runs at {address}, and this node formed it, but its log is empty: its \
          data was lost. Empty the data directory, remove node 1 from the cluster and add this \
          node as a new one"
     )]
     LostLog { cluster: ClusterId, address: String },
-    /// A node refused the identity that it was offered.
+    /// Another node refused the cluster id and node id that this node offered to it.
     #[error("{address} refused to be node {node} of the new cluster {cluster}: {reason}")]
     Refused { address: String, node: NodeId, cluster: ClusterId, reason: String },
     /// The flags changed while the cluster was being formed.
@@ -249,7 +251,8 @@ pub enum BootstrapError {
          flags, or empty all their data directories and start again"
     )]
     FlagsChanged { cluster: ClusterId },
-    /// The plan of `cluster init` can't be read or written.
+    /// The file in which `cluster init` stores the new cluster's id and members can't be read or
+    /// written.
     #[error("the file with the plan of the new cluster can't be read or written")]
     Plan(#[source] io::Error),
     /// The node's identity can't be written to the `STAMP` file of its data directory.
@@ -261,11 +264,12 @@ pub enum BootstrapError {
 }
 
 struct Bootstrap {
-    /// Number of first members, or 0 if the flags don't list them.
+    /// The number of initial members of the new cluster, or 0 if the bootstrap flags don't list
+    /// those members.
     expect: usize,
     /// Peer addresses of the first members, sorted and deduplicated.
     first_members: Vec<String>,
-    /// The stored plan of a `cluster init` that is in progress.
+    /// The cluster id and the members that an unfinished `cluster init` has saved on disk, if any.
     plan: Option<InitPlan>,
     join_handler: Arc<JoinHandler>,
     client: JoinClient,
@@ -276,7 +280,8 @@ struct Bootstrap {
 
 impl Bootstrap {
     async fn run(&self) -> Result<BootstrapOutcome, BootstrapError> {
-        // The node already has an identity. If it was forming a cluster, it resumes the offers.
+        // This node stored its cluster id and node id before it restarted. If it was forming a
+        // cluster, it continues to offer membership to the other initial members.
         if let Some(identity) = self.join_handler.identity() {
             let members = match &self.plan {
                 // Resume a `cluster init` that a crash interrupted.
@@ -329,7 +334,8 @@ impl Bootstrap {
         member_addresses.iter().filter(move |address| **address != own_address)
     }
 
-    /// Makes one attempt to execute an init request. Returns `None` if it can't proceed yet.
+    /// Makes one attempt to form a cluster of `members` for an init request. Returns `None` if a
+    /// member is unavailable, or if the request is no longer pending.
     async fn try_init(
         &self,
         members: &[String],
@@ -338,7 +344,8 @@ impl Bootstrap {
             return Ok(None);
         }
 
-        // Save the plan before the identity, so that the node can resume after a crash.
+        // Save the plan (the cluster id and the member list) before this node stores its own ids.
+        // After a crash, the node needs the plan to resume forming the cluster.
         let cluster = self.new_cluster_id(members)?;
         let plan = InitPlan { cluster, members: members.to_vec() };
         Arc::clone(&self.join_handler).save_plan(plan).await.map_err(BootstrapError::Plan)?;
@@ -346,7 +353,8 @@ impl Bootstrap {
         let identity = self.store_own_identity(Identity { cluster, node }).await?;
         self.progress.update(|state| state.identity = Some(identity));
 
-        // The node accepted another node's offer first, so it joins that cluster instead.
+        // Another node's offer of membership arrived before this node could store its own cluster
+        // id. So this node joins the other node's cluster instead of forming one.
         if identity.cluster != cluster {
             self.progress.refuse_as_superseded(identity);
             return Ok(Some(BootstrapOutcome { identity, first_members: None }));
@@ -356,9 +364,10 @@ impl Bootstrap {
         self.offer_to_all(identity, members).await.map(Some)
     }
 
-    /// Returns whether all `members` respond, and none has an identity yet. If one of them can't
-    /// join, refuses the init request. A cluster that is found here is not remembered, so that a
-    /// request with a corrected list can still succeed.
+    /// Returns whether all `members` respond, and none of them belongs to a cluster yet. If a
+    /// member can't join, refuses the init request. If a member belongs to an existing cluster,
+    /// this node doesn't remember that cluster, so that a later request with a corrected member
+    /// list can still succeed.
     async fn are_members_available(&self, members: &[String]) -> Result<bool, BootstrapError> {
         let responses = self.probe_all(members).await;
         self.progress.record_absent(members, self.progress.state().missing);
@@ -382,9 +391,9 @@ impl Bootstrap {
         Ok(responses.iter().all(|(_, response)| response.is_some()))
     }
 
-    /// Waits until all other initial members respond and none belongs to a cluster (step 1), and
-    /// then returns `None`. If an existing cluster adds this node meanwhile, returns the assigned
-    /// identity.
+    /// Waits until all other initial members respond and none of them belongs to a cluster, and
+    /// then returns `None`. This is step 1 in the module's documentation. If an existing cluster
+    /// adds this node meanwhile, returns the assigned cluster id and node id instead.
     async fn wait_for_first_members(&self) -> Result<Option<Identity>, BootstrapError> {
         loop {
             let response_count = self.probe_others(&self.first_members).await?;
@@ -399,8 +408,9 @@ impl Bootstrap {
         }
     }
 
-    /// Waits for an offer or an init request. Every node runs this unless its flags make it the
-    /// initiator.
+    /// Waits until this node has a cluster id and a node id, either because another node offers
+    /// them or because this node forms a cluster for an init request. Every node waits here, except
+    /// the node that the bootstrap flags select to form the cluster.
     async fn wait_for_identity(&self) -> Result<BootstrapOutcome, BootstrapError> {
         loop {
             let assigned_identity = tokio::select! {
@@ -419,8 +429,9 @@ impl Bootstrap {
                     if let Some(outcome) = self.try_init(&members).await? {
                         return Ok(outcome);
                     }
-                    // Drop a request that came from DNS discovery, so that the next iteration
-                    // resolves the names again. The nodes' addresses may have changed.
+                    // Drop the init request if no call waits for it, as is the case when DNS
+                    // discovery created it. The next iteration then resolves the DNS names again,
+                    // since the nodes' addresses may have changed.
                     self.progress.drop_unwanted_request();
                 }
                 None if self.expect > 0 => drop(self.probe_others(&self.first_members).await?),
@@ -475,8 +486,8 @@ impl Bootstrap {
             ));
         } else if reachable.len() == flags.expect
             && reachable.first() == Some(own_address)
-            // Require that the name led to at least one node, possibly this one. Otherwise DNS may
-            // be hiding nodes that already exist.
+            // The DNS name must have resolved to a responding node or to this node itself.
+            // Otherwise the DNS records are incomplete, and may also omit nodes that already exist.
             && (responses.iter().any(|(_, response)| response.is_some())
                 || addresses.contains(own_address))
         {
@@ -491,8 +502,8 @@ impl Bootstrap {
         timeout(PROBE_INTERVAL, self.join_handler.wait_for_identity()).await.ok()
     }
 
-    /// Probes all other nodes once, and returns how many responded. Records any existing cluster in
-    /// the join handler.
+    /// Asks each other node once which cluster it belongs to, and returns how many nodes responded.
+    /// If a node reports an existing cluster, records that cluster in the join handler.
     async fn probe_others(&self, member_addresses: &[String]) -> Result<usize, BootstrapError> {
         let mut response_count = 0;
         for response in self
@@ -527,14 +538,18 @@ impl Bootstrap {
         responses
     }
 
-    /// Returns the probed node's cluster, if that cluster is formed and this node has no identity
-    /// yet. Fails if this node's address is among the members, which means that its data was lost.
+    /// Returns the id of the cluster that another node reports in `response`. Returns `None` if
+    /// that cluster is not formed yet, or if this node already has a cluster id and a node id.
+    ///
+    /// Fails if the cluster has a leader and lists this node's address as a member, because this
+    /// node must then have lost its data.
     fn existing_cluster(
         &self,
         response: &ProbeResponse,
     ) -> Result<Option<ClusterId>, BootstrapError> {
-        // If this node has accepted an offer since the probe, it is expected to be in the member
-        // list, and has not lost its disk.
+        // Ignore the response if this node has accepted an offer of membership since it sent the
+        // request. Its address is then rightly in the member list, and doesn't indicate a lost
+        // disk.
         let peer_identity =
             response.identity.filter(|_| response.formed && self.join_handler.identity().is_none());
         let Some(Identity { cluster, .. }) = peer_identity else { return Ok(None) };
@@ -554,8 +569,9 @@ impl Bootstrap {
         }
     }
 
-    /// Records an existing cluster that a probe found, so that this node waits to be added. Fails
-    /// if the cluster already lists this node.
+    /// If another node's `response` shows that a cluster already exists, records that cluster, so
+    /// that this node waits to be added instead of forming a new one. Fails if the cluster already
+    /// lists this node as a member, because this node must then have lost its data.
     fn record_existing_cluster(&self, response: &ProbeResponse) -> Result<(), BootstrapError> {
         let Some(cluster) = self.existing_cluster(response)? else { return Ok(()) };
 
@@ -573,8 +589,9 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Offers each initial member its identity, and retries until all have accepted (step 3).
-    /// Returns the members with which to initialise Raft (step 4).
+    /// Offers each initial member the cluster id and its node id, and retries until all have
+    /// accepted. This is step 3 in the module's documentation. Returns the members with which step
+    /// 4 initialises Raft.
     async fn offer_to_all(
         &self,
         identity: Identity,
@@ -588,8 +605,8 @@ impl Bootstrap {
                 match self.send_offer(offered, address, member_addresses).await {
                     Ok(Some(member)) => break member,
                     Ok(None) => {}
-                    // During `cluster init` the node keeps running, so that the operator can read
-                    // the reason.
+                    // If another node refuses membership during `cluster init`, this node keeps
+                    // running instead of exiting, so that the operator can read the reason.
                     Err(error @ BootstrapError::Refused { .. }) if self.is_initializing() => {
                         self.progress.refuse(error.to_string());
                     }
@@ -609,8 +626,8 @@ impl Bootstrap {
         self.progress.state().forming.is_some()
     }
 
-    /// Offers the identity `offered` to the node at `address`. Returns that node's addresses if it
-    /// accepts, or `None` if it is unreachable or asks for a retry.
+    /// Asks the node at `address` to adopt the cluster id and node id in `offered`. Returns that
+    /// node's addresses if it accepts, or `None` if it is unreachable or asks for a retry.
     async fn send_offer(
         &self,
         offered: Identity,
@@ -627,7 +644,8 @@ impl Bootstrap {
             }
         };
 
-        // The cluster is already running, so this node formed it earlier and has lost its log.
+        // If the cluster that this node is trying to form is already running, this node must have
+        // formed it earlier and then lost its log.
         if response.formed
             && response.identity.is_some_and(|found| found.cluster == offered.cluster)
         {
@@ -673,7 +691,7 @@ fn node_id_in_list(member_addresses: &[String], address: &str) -> NodeId {
 /// Returns the join addresses, sorted and deduplicated.
 fn sorted_addresses(flags: &Flags, own_address: &str) -> Vec<String> {
     let mut addresses = flags.join.clone();
-    // A single node needs no list.
+    // A node that forms a cluster alone needs no `--join` list, so use its own address.
     if addresses.is_empty() && flags.expect == 1 {
         addresses.push(own_address.to_owned());
     }

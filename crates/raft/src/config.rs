@@ -78,22 +78,25 @@ pub struct NodeConfig {
     pub records_entry_times: bool,
 }
 
-/// The size from which a base file gets an index file, because reading it whole would take seconds.
+/// A base file of at least this size gets an index file, because reading the whole base file would
+/// take seconds.
 pub(crate) const LARGE_BASE_BYTES: u64 = 64 << 20;
 
 /// The default leader priority. It also applies to releases that have no such setting.
 pub(crate) const LEADER_PRIORITY_DEFAULT: u32 = 1;
 
-/// A leader that has lost its quorum suspends its heartbeats for this multiple of `election_max`.
-/// That gives the other voters time for two elections, including the wait for the leader lease to
-/// expire before each.
+/// A leader that has lost its quorum suspends its heartbeats for `election_max` times this number.
+/// The pause is long enough for the other voters to hold two elections, even though they must wait
+/// for the leader lease to expire before each election.
 const QUORUM_LOSS_PAUSE_ELECTIONS: u32 = 8;
 
-/// Minimum time that a node must be unable to serve before it reports itself as not ready. A load
-/// spike or a leader change shouldn't drain its clients.
+/// The minimum time for which a node must be unable to serve before it reports itself as not ready.
+/// Load balancers should not move clients away from a node merely because of a load spike or a
+/// leader change.
 const READINESS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
-/// The readiness timeout as a multiple of `election_max`. It exceeds the time to replace an
-/// unresponsive leader, which is up to twice `election_max`.
+/// A node reports itself as not ready after it has been unable to serve for `election_max` times
+/// this number. Replacing an unresponsive leader takes at most twice `election_max`, so a normal
+/// failover leaves the node ready.
 const READINESS_TIMEOUT_ELECTIONS: u32 = 3;
 
 /// Raft's heartbeat interval and election timeouts. They must be the same on all nodes.
@@ -102,9 +105,9 @@ pub struct Timers {
     /// The interval of the leader's heartbeats. It must be at least 10 ms, and at least twice as
     /// long as a round trip plus an fsync of the log.
     pub heartbeat: Duration,
-    /// Lower bound of the election timeout. A follower campaigns after it has had no heartbeat for
-    /// `election_max` plus a random time between `election_min` and `election_max`. At least three
-    /// heartbeats.
+    /// The lower bound of the election timeout. It must be at least three heartbeat intervals. A
+    /// follower that receives no heartbeat first waits for `election_max`, then for a random time
+    /// between `election_min` and `election_max`, and then starts an election.
     pub election_min: Duration,
     /// For this long after a heartbeat, a follower refuses to vote for another node.
     pub election_max: Duration,
@@ -129,9 +132,10 @@ impl Timers {
         self.heartbeat / 2
     }
 
-    /// Returns how long followers wait for a heartbeat before they start an election, bypassing
-    /// openraft's slower timers. This is three heartbeat intervals for [`Self::REGIONS`]. All other
-    /// timers return `None`, and rely on openraft's election timeout alone.
+    /// Returns how long a follower waits for a heartbeat before it starts an election, without
+    /// waiting for openraft's longer election timeout. Only [`Self::REGIONS`] has such a timeout,
+    /// which is three heartbeat intervals. For all other settings, returns `None`, and openraft's
+    /// election timeout alone applies.
     pub(crate) fn failover_timeout(&self) -> Option<Duration> {
         (*self == Self::REGIONS).then_some(self.election_min)
     }

@@ -41,15 +41,15 @@ pub(crate) struct HealthMonitor {
     /// The share of time in which the host didn't schedule this node.
     stalls: Stalls,
     backlog: BacklogWatch,
-    /// Problems that describe other clusters detected at the addresses in `--join`.
+    /// The problems to report because other clusters were detected at the addresses in `--join`.
     other_clusters: Mutex<Vec<Trouble>>,
     /// Problems that the server layer has reported.
     server_troubles: Mutex<Vec<Trouble>>,
     describe: OnceLock<DescribeNode>,
 }
 
-/// A callback of the server layer, which encodes its description of this node for the cluster
-/// status.
+/// A callback with which the server layer encodes its own details about this node, for inclusion in
+/// the cluster status.
 type DescribeNode = Box<dyn Fn(&Status) -> Bytes + Send + Sync>;
 
 impl HealthMonitor {
@@ -79,8 +79,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Sets the callback that encodes the server's description of this node. Only the first call
-    /// has an effect.
+    /// Sets the callback with which the server layer encodes its own details about this node for
+    /// the cluster status. Only the first call has an effect.
     pub(crate) fn set_describe_callback(&self, describe: DescribeNode) {
         let _ = self.describe.set(describe);
     }

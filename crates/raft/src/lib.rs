@@ -40,7 +40,7 @@ pub mod peer;
 // Forming and joining a cluster.
 pub mod bootstrap;
 
-// Work on backups and directories without a running node.
+// Operations on backups and data directories that need no running node.
 pub mod offline;
 
 // The running consensus: log, state, role and health of this node.
@@ -55,7 +55,7 @@ mod write;
 // Changes of the membership, and of members' addresses and certificate names.
 mod membership;
 
-// Sweeps, expiry of locks, levels, disk space and backups.
+// Background work: sweeps, lock expiry, level upgrades, log compaction and backups.
 mod maintenance;
 
 // Reports between members, the status and its problems.

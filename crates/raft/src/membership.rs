@@ -28,8 +28,8 @@ pub(crate) struct Membership {
     /// Whether this node is a learner that is to be promoted once it has caught up. The flag is
     /// stored in the data directory, and set by the leader's invitation to join.
     wants_vote: Arc<AtomicBool>,
-    /// The data directory. The reference is weak, so that a stopping node can release the
-    /// directory.
+    /// The data directory. The reference is weak, so that it doesn't keep the directory locked
+    /// after the node has stopped.
     dir: Weak<DataDir>,
 }
 

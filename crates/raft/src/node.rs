@@ -232,7 +232,8 @@ impl Node {
         cluster_age::formed_at(self.cluster()).unwrap_or_default()
     }
 
-    /// Returns the earliest `iat` of this cluster's access tokens: see [`forming::horizon`].
+    /// Returns the earliest issue time (`iat`) that an access token can have if the position in its
+    /// `jpos` claim comes from this cluster. See [`forming::horizon`].
     ///
     /// # Errors
     /// [`TablesError`] if the rows can't be read.
@@ -256,8 +257,9 @@ impl Node {
     /// `received` is the time at which the request arrived; the time since then is added to the age
     /// that the request itself states.
     ///
-    /// A rotation is first evaluated against the local state. If its outcome needs no write, it is
-    /// served by a linearizable read, without a log entry. Identical rotations share one entry.
+    /// A rotation is first evaluated against the local state. A rotation that would change nothing
+    /// is served by a linearizable read, without a log entry. Identical rotations share one log
+    /// entry.
     pub fn submit(
         &self,
         command: Command,
@@ -275,9 +277,11 @@ impl Node {
         self.inner.parts.writes.submit(command, None, deadline, 0, sink);
     }
 
-    /// Shortens the deadline of a write by the time that its request may have waited while this
-    /// node was stalled. [`Self::submit`] does this automatically. Use it for calls that first wait
-    /// for something else, or that change the cluster without a command.
+    /// Returns the deadline of a write, shortened by the time for which its request may have waited
+    /// unread while this node's process was stalled.
+    ///
+    /// [`Self::submit`] shortens deadlines by itself. Call this method for requests that wait for
+    /// something else before they submit a command, or that change the cluster without a command.
     ///
     /// # Errors
     /// Returns a [`ProposeError`] if the stall was so long that the caller may already have timed
@@ -316,7 +320,8 @@ impl Node {
         Box::pin(self.inner.parts.reads.read_point(consistency, deadline))
     }
 
-    /// Returns the component that serves local checks without a read-index round.
+    /// Returns the component that decides when this node may serve checks from its own state,
+    /// without first requesting a read index.
     #[must_use]
     pub fn local_checks(&self) -> &LocalChecks {
         self.inner.parts.writes.local_checks()
@@ -365,7 +370,8 @@ impl Node {
     pub fn times(&self, position: Position) -> Option<EntryTimes> {
         let progress = self.inner.parts.replica.progress();
         let base = progress.base.load(Ordering::Acquire);
-        // The high bits of a position are the entry's log index plus the cluster's position base.
+        // The high bits of a position are the entry's log index plus `base`, a fixed offset of this
+        // cluster. Subtract the offset to get the log index.
         let index = (position.0 >> Position::PLACE_BITS).checked_sub(base)?;
         progress.timeline.as_ref()?.get(index)
     }
@@ -447,7 +453,8 @@ impl Node {
         leadership.is_leader().then_some(leadership.term)
     }
 
-    /// Returns whether calls at this node must wait for nodes in another data centre.
+    /// Returns whether this node is so far from the leader or from a majority that its calls need a
+    /// round trip to another data centre.
     #[must_use]
     pub fn is_far(&self) -> bool {
         self.inner.parts.replica.distances().call_latency() >= REMOTE_ROUND_TRIP_MIN
@@ -625,8 +632,8 @@ impl Node {
         })
     }
 
-    /// Runs `work` on the consensus runtime. If that runtime stops first, returns the result of
-    /// `fallback`.
+    /// Runs `work` on the Tokio runtime that runs Raft. If that runtime stops before `work` has
+    /// finished, returns the result of `fallback`.
     fn on_runtime<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         fallback: fn(&Parts) -> T,

@@ -64,7 +64,7 @@ pub use recover::{RecoveryReport, recover};
 const FIRST_NODE_ID: NodeId = 1;
 /// The Raft term of the log ids and of the vote that a restore writes.
 const RESTORE_TERM: u64 = 1;
-/// The log index at which the restored state receives the backup's rows.
+/// The log index that a restore assigns to the base file which contains the backup's rows.
 const BACKUP_ROWS_INDEX: u64 = 1;
 /// The log index of the change that marks the rows as restored. The log begins after it.
 const RESTORE_MARK_INDEX: u64 = 2;
@@ -133,7 +133,7 @@ pub enum OfflineError {
     /// The directory can't be decrypted or encrypted.
     #[error(transparent)]
     Encryption(#[from] EncryptionError),
-    /// The directory's ownership markers can't be written.
+    /// The markers that record which node owns the log and the state can't be written.
     #[error(transparent)]
     Ownership(#[from] OwnershipError),
     /// The new state can't be written.
@@ -148,7 +148,7 @@ pub enum OfflineError {
 }
 
 impl OfflineError {
-    /// Returns whether the file is encrypted with a different passphrase.
+    /// Returns whether the backup can't be decrypted because the given passphrase is wrong.
     #[must_use]
     pub fn is_wrong_passphrase(&self) -> bool {
         matches!(self, Self::WrongKey { .. } | Self::Sealed { source: SealedError::Passphrase, .. })
@@ -235,7 +235,8 @@ pub fn with_keys<T>(
         });
     }
 
-    // Try the passphrase, or plaintext. The keys are tried only if no passphrase was given.
+    // Open the backup with the passphrase if one was given. Otherwise try it as plaintext, and then
+    // with each of the node's encryption keys.
     let mut result = open(passphrase);
     for key in keys.all().filter(|_| passphrase.is_none()) {
         result = match result {
@@ -403,7 +404,8 @@ fn restore_to_target(
     let verified = read_and_verify(source)?;
     let now = clock.wall();
     let plan = Plan {
-        // A base derived from the clock puts new positions above all that were ever issued.
+        // `base` is added to each log index to compute positions. Deriving it from the current time
+        // makes the restored cluster's positions higher than all that the old cluster issued.
         base: now.0.saturating_mul(1_000),
         index: LogIndex(RESTORE_MARK_INDEX),
         now,
@@ -466,14 +468,15 @@ fn write_state(
         Marker { index, rows, opaque: form.encode() }
     };
 
-    // Install the backup's rows like a snapshot from a peer.
+    // Convert the backup's rows into a base file, and install that file in the same way as a
+    // snapshot that a peer has sent.
     let incoming = state.incoming_path(BACKUP_ROWS_INDEX);
     let rows_marker = build_marker(meta, verified.survey.level, BACKUP_ROWS_INDEX);
     convert_backup_to_base(disk.as_ref(), source.open_reader()?, &incoming, &rows_marker)
         .map_err(OfflineError::State)?;
     state.install(&incoming).map_err(OfflineError::State)?;
 
-    // Mark the rows as restored.
+    // Apply the change that records in the state that its rows come from a restored backup.
     let mut changes = state.begin().map_err(OfflineError::State)?;
     let meta = backup::restore(&mut changes, &verified.header, &verified.survey, plan)?;
     let position = meta.position;

@@ -15,9 +15,11 @@ use crate::survey;
 
 /// Timeout for a cluster to agree on a leader, or for a node to be ready again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Another kill starts only if at least this much of the run remains after the node's downtime.
+/// The drill kills another node only if the run will last at least this long after that node's
+/// restart.
 const TIME_AFTER_KILL_MIN: Duration = Duration::from_secs(4);
-/// Interval between checks of whether every kind of event has occurred.
+/// How often a drill checks whether the workload has produced each kind of event (rotation, reuse,
+/// revocation and so on) at least once.
 const COVERAGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Progress of a drill, for display.
@@ -52,7 +54,8 @@ pub enum DrillProgress {
 /// The results of a drill.
 #[derive(Debug, Clone)]
 pub struct Drill {
-    /// Counters of what callers saw.
+    /// The number of times that the workload's callers observed each outcome, such as a rotation or
+    /// a reuse.
     pub totals: Totals,
     /// The number of times that the leader was killed.
     pub leader_kills: u32,
@@ -60,12 +63,14 @@ pub struct Drill {
     pub unavailable: Duration,
     /// Whether all nodes reported the same state digest at a common position.
     pub digests_equal: bool,
-    /// The violations that were found.
+    /// The result of checking the drill's history of calls: the violations of Jeton's guarantees,
+    /// if any.
     pub verdict: CheckReport,
 }
 
 impl Drill {
-    /// Runs a plan on a cluster that is ready. Calls `notify` for each step.
+    /// Runs the workload and the node kills of `plan` on a cluster that is ready. Reports its
+    /// progress by calling `notify`.
     pub async fn run(
         plan: Plan,
         cluster: &mut Cluster,
@@ -112,7 +117,8 @@ impl Drill {
         notify(DrillProgress::Surveying { families: history.families.len() });
         let nodes = survey::survey(cluster, &history, &newest_tokens).await;
         let check_result = nodes.map(|nodes| (check_history(&history, &nodes), nodes));
-        // Restore the history before returning any error, so that the caller can still read it.
+        // Put the history of calls back into the recorder before returning any error, so that the
+        // caller can still read the history.
         recorder.restore(history);
         let (verdict, nodes) = check_result?;
         let digests_equal = verdict.digests_equal(&nodes);
@@ -131,7 +137,7 @@ async fn kill_periodically(
     let end = Instant::now() + plan.duration;
     let mut kills = 0;
     if let Some(interval) = plan.kill_interval {
-        // The first kill comes within 40 % of the run, so that short runs include one too.
+        // Kill a node no later than 40 % into the run, so that even a short run includes a kill.
         let mut next_kill_at = Instant::now() + interval.min(plan.duration * 2 / 5);
         while kills == 0 || next_kill_at + plan.downtime + TIME_AFTER_KILL_MIN < end {
             sleep_until(next_kill_at).await;
@@ -161,7 +167,8 @@ async fn kill_periodically(
     }
 
     sleep_until(end).await;
-    // Extend the run until every kind of event has occurred, up to the coverage timeout.
+    // Extend the run until the workload has produced each kind of event (rotation, reuse and so on)
+    // at least once, but by no more than `coverage_timeout`.
     while !recorder.totals().covers_all_events() && Instant::now() < end + plan.coverage_timeout {
         sleep(COVERAGE_POLL_INTERVAL).await;
     }

@@ -1,4 +1,5 @@
-//! A family as its owner sees it: the newest token, and some spent ones that a thief may present.
+//! A family as its legitimate client sees it: the newest refresh token, and some spent tokens that
+//! a simulated thief may present.
 
 use std::collections::VecDeque;
 
@@ -6,17 +7,18 @@ use jeton_client::RefreshToken;
 
 use crate::history::{FamilyKey, Roots};
 
-/// The number of spent tokens that are kept for thieves. It exceeds the ring of recent rotations
-/// that the cluster stores per family, so that thieves present both recent and old tokens.
+/// The number of spent tokens per family that the workload keeps for simulated thefts. The cluster
+/// stores fewer recent rotations per family than this, so thieves present both tokens whose
+/// rotation is still stored and older tokens.
 const SPENT_TOKENS_MAX: usize = 8;
 
 /// A family and its tokens.
 pub struct OwnedFamily {
-    /// Index of its tenant in the plan.
+    /// The index of the family's tenant in the workload's list of tenants.
     pub(crate) tenant: usize,
     pub(crate) key: FamilyKey,
     pub(crate) roots: Roots,
-    /// The newest token that its owner received.
+    /// The newest refresh token that the family's legitimate client has received.
     pub(crate) token: RefreshToken,
     /// Spent tokens, oldest first.
     pub(crate) spent: VecDeque<RefreshToken>,

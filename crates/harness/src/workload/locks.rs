@@ -20,23 +20,25 @@ use crate::history::{Call, GuardedVersion, GuardedWrite, Hold, Tick};
 
 const CONTENDERS: usize = 6;
 const LOCKS: usize = 2;
-/// The duration of a lease. It is longer than a leader election, so that most leases survive a
-/// failover.
+/// The duration of a lock's lease. The lease lasts longer than a leader election takes, so that
+/// most locks are still held after a failover.
 const LEASE_TTL: Duration = Duration::from_secs(2);
-/// How long a contender waits in the queue.
+/// How long a caller waits in a lock's queue before it gives up.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest normal hold, in milliseconds.
+/// The longest time, in milliseconds, for which a caller normally holds a lock.
 const HOLD_MS_MAX: u64 = 40;
-/// One hold in this many lasts longer than its lease, which is renewed meanwhile.
+/// With a probability of 1 in this number, a caller holds a lock for longer than one lease period,
+/// so that the lease has to be renewed.
 const LONG_HOLD_ONE_IN: u32 = 50;
-/// One hold in this many begins with a write that uses the fence of the previous hold.
+/// After acquiring a lock, a caller first tries a write with the outdated fence from its previous
+/// acquisition, with a probability of 1 in this number.
 const STALE_WRITE_ONE_IN: u32 = 4;
 /// The kind of the records that locks guard.
 const RECORD_KIND: &str = "guarded";
 /// Time between checks whether the lock is still held.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Runs until the workload stops.
+/// Repeatedly acquires a lock, holds it and gives it up, until the workload stops.
 pub(crate) async fn run(workload: Arc<Workload>) {
     let contenders = (0..CONTENDERS).map(|number| contend(&workload, number));
     join_all(contenders).await;
@@ -73,7 +75,7 @@ async fn contend(workload: &Workload, number: usize) {
         let held = hold(|| lease.is_held(), work_duration).await;
         workload.recorder.record_hold(Hold { lock: lock.clone(), fence: lease.fence(), held });
 
-        // Release two leases in three explicitly, and just drop the third.
+        // In two cases out of three, release the lock explicitly. Otherwise just drop the lease.
         if !rng.random_ratio(1, 3) {
             // A failure is harmless, because the lease expires by itself.
             drop(lease.release(CALL_TIMEOUT).await);
@@ -137,8 +139,9 @@ mod tests {
     use crate::check::{Rule, check_history};
     use crate::history::History;
 
-    /// The first holder loses its lease while it waits for its guarded write. A second holder
-    /// acquires and releases the lock before the first begins its work.
+    /// The first holder of a lock loses its lease while it still waits for its write to the
+    /// protected record. A second holder then acquires and releases the lock. The first holder
+    /// never began its work, so the checker must not report two holders at once.
     #[tokio::test(start_paused = true)]
     async fn lease_lost_before_work_begins_is_not_an_overlap() {
         let second = hold(|| true, LEASE_POLL_INTERVAL * 3).await;

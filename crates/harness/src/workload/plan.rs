@@ -2,28 +2,30 @@
 
 use std::time::Duration;
 
-/// Settings of a workload. The same seed gives the same choices, but not the same interleaving.
+/// Settings of a workload. Runs with the same seed make the same random choices, but their
+/// concurrent calls may interleave differently.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// Seed of all random choices.
     pub seed: u64,
     /// Duration of the run.
     pub duration: Duration,
-    /// The maximum time by which the run is extended until every kind of event has occurred.
+    /// The maximum time by which the run is extended if the workload has not yet produced each kind
+    /// of event (rotation, reuse and so on) at least once.
     pub coverage_timeout: Duration,
     /// Number of users, half of them in each tenant.
     pub users: usize,
     /// Number of families, spread over the users.
     pub families: usize,
-    /// Number of concurrent callers. Each owns its share of the families.
+    /// The number of concurrent callers. The families are divided among the callers.
     pub callers: usize,
-    /// Delay between two scenarios of a caller.
+    /// How long a caller waits after finishing one scenario before it starts the next.
     pub think_time: Duration,
     /// The number of concurrent refreshes with the same token in one burst.
     pub stampede: usize,
-    /// Time between two users being revoked.
+    /// The interval at which the workload logs out a user.
     pub revoke_interval: Duration,
-    /// Time between two codes being redeemed.
+    /// The interval at which the workload redeems an authorization code.
     pub code_interval: Duration,
     /// Time between kills of nodes. `None`: never.
     pub kill_interval: Option<Duration>,
@@ -62,13 +64,15 @@ impl Default for Plan {
     }
 }
 
-/// Grace period of the tenant with thefts. It is short, so that a theft can soon be detected.
+/// The grace period of the tenant in which token thefts are simulated. The period is short, so that
+/// a spent token soon counts as reused.
 pub const SHORT_GRACE: Duration = Duration::from_millis(250);
-/// The grace of the tenant without thefts. It is long, so that concurrent refreshes with one token
-/// never count as reuse.
+/// The grace period of the tenant in which no token thefts are simulated. The period is long, so
+/// that concurrent refreshes with one token never count as reuse.
 pub const LONG_GRACE: Duration = Duration::from_secs(30);
-/// How long a family is unused before a thief presents one of its spent tokens. This is longer than
-/// its grace period plus any difference between the nodes' clocks.
+/// How long a family stays unused before a simulated thief presents one of its spent tokens. The
+/// delay exceeds the grace period plus any difference between the nodes' clocks, so the cluster
+/// must detect reuse.
 pub const THEFT_DELAY: Duration = Duration::from_millis(2_500);
 /// Timeout for one call, including retries.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,7 +82,7 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct TenantPlan {
     /// The tenant's name.
     pub name: &'static str,
-    /// Grace period of its families.
+    /// The grace period of this tenant's families.
     pub grace: Duration,
     /// Whether thieves present this tenant's spent tokens. A tenant without thieves gets bursts of
     /// concurrent refreshes instead.

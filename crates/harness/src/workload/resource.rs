@@ -1,5 +1,5 @@
-//! A resource server: it keeps a local view of revocations, and checks how each acknowledged
-//! revocation reaches it.
+//! Simulates a resource server. The server keeps a local view of revocations, and checks that each
+//! acknowledged revocation reaches that view, and how long that takes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,8 +55,9 @@ impl ResourceServer {
 
         let mut wrongly_allowed = 0;
         let denied_after = loop {
-            // Read the staleness before checking the claims. The view only advances, so the check
-            // sees a view that is at least that recent.
+            // Read the view's staleness before checking the token against the view. The view can
+            // only become more recent in between, so the check sees every revocation that the
+            // staleness guarantees.
             let now = Instant::now();
             let must_know_revocation = view.staleness().is_some_and(|age| now - age > acknowledged);
             match view.check(&revoked_claims) {

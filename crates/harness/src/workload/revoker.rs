@@ -14,7 +14,8 @@ use super::plan::CALL_TIMEOUT;
 use super::resource::ResourceServer;
 use crate::history::Target;
 
-/// Runs until the workload stops and all checks of the resource server have finished.
+/// Logs out users until the workload stops. Then waits for the pending checks that those
+/// revocations reach the resource server's view.
 pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) {
     let mut view_checks = JoinSet::new();
     let mut rng = StdRng::seed_from_u64(workload.plan.seed ^ 0x7265_766f_6b65);
@@ -43,7 +44,8 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) 
         let position = tenant.revoke_where(cut, CALL_TIMEOUT).await.ok();
         workload.recorder.record_revocation(invoked, target, position);
 
-        // For an acknowledged logout on all devices, measure when the view denies the user.
+        // If the cluster acknowledged a logout of all the user's devices, measure how long the
+        // resource server's view takes to deny the user's access tokens.
         if let (Some(position), None) = (position, device) {
             let workload = Arc::clone(&workload);
             let resource = Arc::clone(&resource);

@@ -84,20 +84,22 @@ pub struct StartProgress {
 #[derive(Debug, Default)]
 struct InitRequest {
     members: Option<Vec<String>>,
-    /// The number of calls that are waiting for the result. When the last call gives up, the
-    /// request is dropped, unless it has become irrevocable.
+    /// The number of calls that are waiting for the result of the init request. When the last call
+    /// gives up, the request is dropped, unless this node has already begun to store the new
+    /// cluster's id.
     waiters: usize,
-    /// The member list that was contacted last, and the addresses in it that didn't respond. It is
-    /// kept after the request is dropped, so that a retried call can report those addresses even if
-    /// it times out before they are contacted again.
+    /// The peer addresses that the last attempt to form a cluster contacted, and those of them that
+    /// didn't respond. Both lists are kept after the init request is dropped. So a repeated init
+    /// call can name the unreachable nodes even if it times out before it has contacted them again.
     absent: (Vec<String>, Vec<String>),
-    /// Whether the node has begun to store its new identity, after which the request can't be
-    /// cancelled.
+    /// Whether this node has begun to store the new cluster's id. From then on, the init request
+    /// can't be cancelled.
     is_irrevocable: bool,
 }
 
 impl InitRequest {
-    /// Drops the request if no call waits for it and it can still be cancelled.
+    /// Drops the init request, unless a call is waiting for its result or the request can no longer
+    /// be cancelled.
     fn drop_if_unwanted(&mut self) {
         if self.waiters == 0 && !self.is_irrevocable {
             self.members = None;
@@ -194,7 +196,8 @@ impl StartProgress {
                 return Err(InitError::DeadlineExceeded(self.not_ready_reason()));
             }
 
-            // Read the counter before submitting, so that no refusal of this request is missed.
+            // Read the number of refusals before submitting the init request, so that any refusal
+            // of this request shows as an increase.
             let earlier_refusals = states.borrow_and_update().refusals;
             let _waiter_guard = self.submit_request(&members)?;
 
@@ -221,8 +224,9 @@ impl StartProgress {
         })
     }
 
-    /// Explains why an init request timed out. Adds the members that didn't respond to an earlier
-    /// attempt, unless the current state already lists unreachable nodes.
+    /// Returns a message that explains why an init request timed out. If the startup state lists no
+    /// unreachable nodes, the message names those of `members` that didn't respond to an earlier
+    /// attempt.
     fn not_formed_reason(&self, members: &[String]) -> String {
         let message = self.not_ready_reason();
         let request = self.request.lock();
@@ -270,8 +274,9 @@ impl StartProgress {
         Ok(list)
     }
 
-    /// Registers an init request, or joins an identical one. The caller counts as a waiter until it
-    /// drops the guard.
+    /// Registers a request to form a cluster of `members`, unless an identical request is already
+    /// pending. The caller counts as waiting for the request's result until it drops the returned
+    /// guard.
     fn submit_request(&self, members: &[String]) -> Result<InitWaiterGuard<'_>, InitError> {
         let refused = |message: String| Err(InitError::Refused(message));
         let mut request = self.request.lock();
@@ -322,7 +327,8 @@ impl StartProgress {
         self.request_submitted.notified().await;
     }
 
-    /// Makes the request for `members` irrevocable. Returns false if it is no longer pending.
+    /// Marks the init request for `members` as no longer cancellable. Returns `false` if that
+    /// request has already been dropped or replaced.
     pub(super) fn commit_request(&self, members: &[String]) -> bool {
         let mut request = self.request.lock();
         let is_pending = request.members.as_deref() == Some(members);
@@ -330,7 +336,8 @@ impl StartProgress {
         is_pending
     }
 
-    /// Records why the cluster can't be formed, and drops the request unless it is irrevocable.
+    /// Records why the cluster can't be formed. Also drops the pending init request, unless this
+    /// node has already begun to store the new cluster's id.
     pub(super) fn refuse(&self, message: String) {
         let mut request = self.request.lock();
         if !request.is_irrevocable {
@@ -347,7 +354,8 @@ impl StartProgress {
         });
     }
 
-    /// Refuses any pending request, because the node has accepted another node's offer.
+    /// Refuses the pending init request, if any, because this node has meanwhile accepted
+    /// membership in a cluster that another node is forming.
     pub(super) fn refuse_as_superseded(&self, identity: Identity) {
         if self.request.lock().members.is_some() {
             self.refuse(already_stamped_message(identity.cluster, identity.node));
@@ -371,7 +379,8 @@ impl StartProgress {
         self.request_submitted.notify_one();
     }
 
-    /// Drops the pending request after a failed attempt, unless a call still waits for it.
+    /// Drops the pending init request after a failed attempt to form the cluster, unless a call
+    /// still waits for its result or it can no longer be cancelled.
     pub(super) fn drop_unwanted_request(&self) {
         self.request.lock().drop_if_unwanted();
     }

@@ -17,17 +17,19 @@ use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the leader measures the backlog.
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The age from which unswept work counts as a backlog. A problem is reported only after the
-/// backlog has also lasted this long. That avoids an alarm after a long cluster shutdown, when the
-/// work is old but soon done.
+/// A sweep counts as behind when its oldest pending work is older than this. A problem is reported
+/// only after the sweep has then stayed behind for the same duration. That avoids an alarm after a
+/// long cluster shutdown, when the pending work is old but is soon done.
 const BACKLOG_AGE_MAX: Duration = Duration::from_secs(300);
-/// Maximum number of tenants whose predicates are scanned.
+/// The maximum number of tenants that one measurement of the backlog checks for unswept revocations
+/// by predicate.
 const TENANTS_MAX: usize = 32;
 
-/// The age of the oldest pending work of each sweep.
+/// How far the background sweeps are behind, measured by the age of the oldest work that each sweep
+/// has not done yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// How long ago the oldest row that has not been removed yet expired.
+    /// The longest time for which any expired row has been waiting for the sweep to remove it.
     pub expiry: Duration,
     /// The age of the oldest revocation by predicate that has not been fully swept.
     pub revocations: Duration,
@@ -39,8 +41,8 @@ impl Backlog {
         let mut revocations = Duration::ZERO;
         let mut previous_tenant = None;
         for _ in 0..TENANTS_MAX {
-            // The scan wraps around after the last tenant, so stop if it returns the same tenant
-            // again.
+            // The lookup starts again at the first tenant after it has passed the last one. Stop if
+            // it returns the same tenant twice in a row.
             let next = read::next_revocation_sweep(rows, previous_tenant.as_ref())?;
             let Some(due) = next.filter(|due| Some(&due.tenant) != previous_tenant.as_ref()) else {
                 break;
@@ -53,8 +55,8 @@ impl Backlog {
     }
 }
 
-/// Holds the latest measured backlog, and the time since which it has exceeded [`BACKLOG_AGE_MAX`].
-/// Only the leader measures a backlog.
+/// Holds the latest measurement of how far the sweeps are behind, and the time since which that lag
+/// has exceeded [`BACKLOG_AGE_MAX`]. Only the leader takes these measurements.
 #[derive(Default)]
 pub(crate) struct BacklogWatch(Mutex<(Option<Backlog>, Option<Instant>)>);
 
@@ -93,10 +95,11 @@ impl BacklogWatch {
 }
 
 impl HealthMonitor {
-    /// Periodically measures the backlog while this node leads.
+    /// While this node is the leader, periodically measures how far the background sweeps are
+    /// behind.
     pub(crate) async fn run_backlog(&self) {
         loop {
-            // Ignore read errors, which other components report.
+            // Ignore errors in reading the state here, because other components report them.
             let measure =
                 || self.replica.with_view(|rows, meta| Backlog::measure(rows, meta.clock));
             // Sweeps are deliberately suspended after a clock jump, so a backlog is expected then.

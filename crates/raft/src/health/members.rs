@@ -101,7 +101,8 @@ impl HealthMonitor {
         let members = leadership.members.iter().map(|(id, member)| {
             let (reachable, health) = match member_health(*id) {
                 Some(health) => (Some(health.silent_ms.is_none()), health),
-                // Without information from a leader, fall back on this node's own contacts.
+                // No leader has reported this member's health, so use the results of this node's
+                // own requests to the member.
                 None => {
                     let (reachable, silent) = self.replica.liveness().reachability(*id, now);
                     let silent_ms = silent.map(millis);
@@ -157,7 +158,8 @@ impl HealthMonitor {
         let leader_hints =
             join_all(others.map(|(node, member)| self.query_leader(*node, member))).await;
 
-        // The leader may be a member that was added while this node had no contact.
+        // The members may have named a leader that this node doesn't know, because that leader was
+        // added while this node had no contact. Query that leader, too.
         let mut leader_hints = leader_hints.into_iter().flatten();
         let unlisted_leader = leader_hints
             .find(|(node, _)| *node != self.replica.id() && !leadership.has_member(*node));

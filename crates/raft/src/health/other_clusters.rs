@@ -35,11 +35,13 @@ use crate::types::trouble::{Trouble, TroubleKind};
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which this node checks whether another member has detected an older cluster.
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// An older cluster is considered gone after this many consecutive searches have not detected it.
-/// One search is not enough, because a request may be lost.
+/// This node stops reporting an older cluster at the `--join` addresses once this many consecutive
+/// searches have not detected that cluster. One search is not enough, because a request may be
+/// lost.
 const MISSED_PROBES_MAX: u32 = 3;
-/// New logins stay refused for this long after the last report of an older cluster. This bridges
-/// the gap in the reports when a member restarts or the leader changes.
+/// After a member last reported an older cluster at the `--join` addresses, this node keeps
+/// refusing new logins for this long. The delay is needed because those reports pause while a
+/// member restarts or the leader changes.
 const LOGIN_REFUSAL_DURATION: Duration = Duration::from_secs(5);
 /// Timeout for asking one node which cluster it belongs to.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,7 +63,9 @@ impl HealthMonitor {
             consecutive_misses =
                 if has_older_cluster(&detected) { 0 } else { consecutive_misses + 1 };
 
-            // Keep reporting an older cluster until it has been missing several times in a row.
+            // Replace the reported problems with the result of this search. But if an older cluster
+            // is being reported, keep that report until several consecutive searches have failed to
+            // detect the cluster.
             {
                 let mut reported = self.other_clusters.lock();
                 if consecutive_misses == 0
@@ -109,8 +113,9 @@ impl HealthMonitor {
         all.filter(|trouble| trouble.kind == TroubleKind::OlderCluster).collect()
     }
 
-    /// Refuses new logins if `older_clusters` is not empty. Also persists the decision that this
-    /// cluster is a duplicate, if it has been made.
+    /// Refuses new logins if any older cluster has been detected, as listed in `older_clusters`. If
+    /// this node or another member has concluded that this cluster is an accidental duplicate of an
+    /// older one, also stores that conclusion on disk.
     async fn refuse_logins_if_any(&self, older_clusters: &[Trouble], client: &JoinClient) {
         if let Some(first) = older_clusters.first() {
             self.writes.refuse_logins(first.description.as_str().into());
@@ -121,8 +126,9 @@ impl HealthMonitor {
         self.replica.yield_state().store().await;
     }
 
-    /// Asks all members whether they consider this cluster a duplicate of an older one, and adopts
-    /// that decision. The decision then survives the loss of the member that made it.
+    /// Asks all members whether they have concluded that this cluster is an accidental duplicate of
+    /// an older cluster. If any member has, this node adopts the conclusion, so that it is not lost
+    /// if that member fails.
     async fn adopt_duplicate_decision(&self, client: &JoinClient) {
         let members = self.replica.peers().addresses().all();
         let responses =
@@ -158,8 +164,9 @@ impl HealthMonitor {
         let responses = addresses.iter().map(async |address| {
             let mut response = client.probe(address, PROBE_TIMEOUT).await.ok()?;
             if members.contains(address) {
-                // If another cluster has taken over a member's address, report it, but don't refuse
-                // logins. Clearing its age ensures that it never counts as older.
+                // If another cluster responds at the address of one of this cluster's members,
+                // report the problem, but don't refuse logins. Logins are refused only in favour of
+                // an older cluster, and a cluster without `begins_at` never counts as older.
                 response.view.begins_at = None;
             }
             self.evaluate_probe(address, &response)
@@ -167,11 +174,15 @@ impl HealthMonitor {
         join_all(responses).await.into_iter().flatten().collect()
     }
 
-    /// Returns whether this cluster must stop accepting logins in favour of `cluster`. That cluster
-    /// must be older. It must also be serving tenants, or have a leader while this cluster is
-    /// empty.
+    /// Returns whether this node's cluster must stop accepting logins in favour of the other
+    /// cluster, whose id is `cluster`. The other cluster must be older, and one of these conditions
+    /// must hold:
+    ///
+    /// - The other cluster is serving tenants.
+    /// - The other cluster has a leader, and this node's cluster has no tenants.
     fn must_defer_to(&self, cluster: ClusterId, other: &ClusterView) -> bool {
-        // An older release doesn't report its age.
+        // A node of an older release doesn't report `begins_at`, so the ages of the two clusters
+        // can't be compared.
         let Some(begins_at) = other.begins_at else { return false };
         let base = self.replica.progress().base.load(Ordering::Acquire);
         let own_age = ClusterAge::new(self.replica.cluster(), base);
@@ -185,8 +196,8 @@ impl HealthMonitor {
     }
 
     /// Examines the response of the node at `address`, and returns a problem if that node belongs
-    /// to an unexpected cluster. If this cluster is an accidental duplicate of that cluster, also
-    /// makes this node refuse all calls.
+    /// to an unexpected other cluster. If this node's cluster turns out to have been formed by
+    /// accident beside the other cluster, also makes this node refuse all calls.
     fn evaluate_probe(&self, address: &str, response: &ProbeResponse) -> Option<Trouble> {
         let cluster = response.identity.filter(|_| response.formed)?.cluster;
         if cluster == self.replica.cluster()
@@ -196,7 +207,8 @@ impl HealthMonitor {
         }
 
         let must_defer = self.must_defer_to(cluster, &response.view);
-        // A position base of 0 means that this cluster was neither restored nor recovered.
+        // Only a cluster that was neither restored nor recovered can be an accidental duplicate. In
+        // such a cluster `base`, the offset of all positions, is 0.
         let is_duplicate = must_defer
             && self.replica.progress().base.load(Ordering::Acquire) == 0
             && (response.view.has_logins || self.has_no_logins());

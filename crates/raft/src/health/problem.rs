@@ -26,8 +26,9 @@ const CLOCK_OFFSET_THRESHOLD_MS: u64 = 10_000;
 /// The minimum number of voters with which a cluster survives the failure of one voter.
 const VOTERS_MIN: usize = 3;
 
-/// The longest expected planned downtime. The cluster's clock jumps forward by the downtime at a
-/// restart, so only a larger jump is reported as a problem.
+/// The longest time for which a whole cluster is expected to be stopped on purpose. At a restart,
+/// the cluster's clock jumps forward by the downtime, so a jump is reported as a problem only if it
+/// exceeds this duration.
 const PLANNED_STOP_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
 
 /// A problem of this node or its cluster. Its `Display` describes it from the node's point of view.
@@ -72,8 +73,8 @@ pub enum Problem {
     /// majority can be formed without that node.
     #[error("all writes but revocations are refused: the disk of node {0} is full")]
     WritesRefused(NodeId),
-    /// A member has been down or unreachable for `silent`. `has_majority` is set if a majority of
-    /// the voters is still reachable.
+    /// A member has been down or unreachable for the duration `silent`. `has_majority` is set if a
+    /// majority of the voters is still reachable.
     #[error("node {node} at {addr} is unreachable for {} s", silent.as_secs())]
     MemberSilent { node: NodeId, addr: String, silent: Duration, has_majority: bool },
     /// A member's disk is full.
@@ -97,8 +98,8 @@ pub enum Problem {
     /// A problem that a node has reported about itself. `node` is `None` for this node.
     #[error("{}{trouble}", node.map(|node| format!("node {node}: ")).unwrap_or_default())]
     SelfReported { node: Option<NodeId>, trouble: Trouble },
-    /// The clocks of all hosts have jumped, and the cluster's clock has not followed. It is
-    /// `ahead_ms` ahead of them, or behind them if that is negative.
+    /// The clocks of all hosts have jumped, but the cluster's clock has not. `ahead_ms` is the
+    /// cluster's time minus the hosts' time, so it is negative if the cluster's clock is behind.
     #[error(
         "the hosts' clocks are {} s {} the cluster's, which does not follow their jumps",
         ahead_ms.unsigned_abs() / 1_000,
@@ -114,7 +115,8 @@ pub enum Problem {
     ClockJumped(DurationMs),
 }
 
-/// Marks a problem with which the node stays ready and should still receive traffic.
+/// In the table of problems, means that a node with the problem stays ready and should still
+/// receive traffic.
 const READY: bool = true;
 const UNREADY: bool = false;
 
@@ -248,7 +250,8 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
 
     let refused = status.writes_refused.map(Problem::WritesRefused);
 
-    // Report only the most important of each other member's silence, lag and clock skew.
+    // Report at most one problem for each other member. Being unreachable takes precedence over
+    // replication lag and clock skew.
     let voters = || status.members.iter().filter(|member| member.voter);
     let reachable = voters().filter(|member| member.health.silent_ms.is_none());
     let has_majority = reachable.count() * 2 > voters().count();

@@ -61,9 +61,9 @@ impl HealthMonitor {
                         self.replica.peers().send_report(leader, &member, self.own_report());
                     let response = tokio::select! {
                         biased;
-                        // Abandon the request if the leader changes. The old leader may never
-                        // respond, and the new one needs a majority's clocks before it knows the
-                        // time.
+                        // If the leader changes, abandon this report and send one to the new leader
+                        // at once. The old leader may never respond, and the new leader can't
+                        // determine the cluster's time until a majority has reported its clocks.
                         changed = leadership.changed() => {
                             if changed.is_ok() { continue } else { return }
                         }
@@ -93,7 +93,8 @@ impl HealthMonitor {
                     self.introductions.record_report_response(&response);
                     response.is_ok()
                 }
-                // Without a leader there is nothing to retry; a new leader wakes the loop.
+                // Without a leader, there is no node to which the report could be resent. The loop
+                // wakes up as soon as a leader is known.
                 Role::Nobody => true,
             };
 
@@ -117,7 +118,8 @@ impl HealthMonitor {
         absent.nodes.retain(|node| members.iter().any(|(id, _)| id == node));
 
         for (node, member) in members.iter().filter(|(node, _)| *node != self.replica.id()) {
-            // A member can't have reported to this node before it became the leader.
+            // Members send health reports only to the leader. So count a member's silence from this
+            // node's election at the earliest.
             let last_contact = self
                 .replica
                 .stamps()
@@ -178,8 +180,8 @@ impl HealthMonitor {
         let configs = Arc::clone(&leadership.configs);
 
         self.replica.stamps().record_clocks(node, report.wall, report.clock, now);
-        // Trust the certificate's names only if the report comes from the member's known data
-        // directory.
+        // Record the names in the sender's certificate only if the report's `incarnation` (the
+        // random id of a data directory) doesn't conflict with the one on record for this member.
         if let (Some(incarnation), Some(names)) = (report.incarnation, &report.certificate)
             && self.introductions.accepts_incarnation(node, incarnation)
         {
@@ -200,7 +202,8 @@ impl HealthMonitor {
         self.space.record_reports(&disk_full_by_node, &configs);
         self.replica.progress().levels.reported.notify_one();
 
-        // Taking a timestamp advances the cluster's clock, which must run even without traffic.
+        // The cluster's clock advances only when the leader takes a timestamp. Take one now, so
+        // that the clock also runs while there are no writes.
         self.replica.leader_timestamp(now);
 
         let median = self.replica.stamps().median(&configs);
@@ -211,7 +214,8 @@ impl HealthMonitor {
         let response =
             ReportResponse { median, clock, agreed, known_address, cluster, base_turn_taken };
 
-        // The leader applies the same checks to itself as a follower does to the response.
+        // The leader compares its own state and clock with the majority's, just as a follower does
+        // when it receives this response.
         if let Some(position) = dispute {
             self.replica.fence(format!("no majority agrees on the state at position {position}"));
         }

@@ -8,11 +8,12 @@ use tokio::time::Instant;
 
 use crate::config::Timers;
 
-/// The number of consecutive slow round trips after which longer timers are suggested. Requiring
-/// several ignores load spikes.
+/// The number of consecutive slow round trips after which the node logs a suggestion to lengthen
+/// Raft's timers. Several are required, so that a brief load spike doesn't trigger the suggestion.
 const SAMPLE_WINDOW: usize = 5;
 
-/// The latest round trips to the leader.
+/// The durations of this node's latest round trips to the leader. They show whether Raft's timers
+/// are too short for the network.
 #[derive(Default)]
 pub(crate) struct RoundTrips {
     latest: VecDeque<Duration>,
@@ -45,8 +46,9 @@ impl RoundTrips {
         let advice = if quickest <= Timers::REGIONS.round_trip_max() {
             "set timing = \"regions\" on all nodes, and no heartbeat_ms".to_owned()
         } else {
-            // Keep the proportions of `Timers::REGIONS`: two round trips plus a margin per
-            // heartbeat, and election timeouts of 3 and 4.5 heartbeats.
+            // Suggest timers with the same proportions as `Timers::REGIONS`. The heartbeat interval
+            // is two round trips plus 50 ms, and the election timeouts are 3 and 4.5 heartbeat
+            // intervals.
             let heartbeat = quickest.as_millis() * 2 + 50;
             format!(
                 "set heartbeat_ms to {heartbeat} on all nodes, election_min_ms to {} and \

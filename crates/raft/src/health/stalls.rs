@@ -34,8 +34,8 @@ impl Stalls {
     }
 }
 
-/// Updates `share`, the moving average of the fraction of time spent stalled, with a sample whose
-/// timer fired `delay` late. Returns the new average.
+/// Adds one sample to `share`, and returns the result. `share` is the moving average of the
+/// fraction of time for which this node was stalled. `delay` is how late the sampling timer fired.
 fn update_average(share: f64, delay: Duration) -> f64 {
     let elapsed = STALL_SAMPLE_INTERVAL + delay;
     // Exponential smoothing, in which a sample's weight grows with the time that it covers.

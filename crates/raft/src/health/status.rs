@@ -69,8 +69,9 @@ pub struct Status {
     /// The difference between this node's clock and the median of the voters' clocks, in
     /// milliseconds. Positive if this node's clock is ahead.
     pub clock_skew_ms: Option<i64>,
-    /// This node's id if its disk is full. On the leader, it may also be a voter with a full disk
-    /// that is needed for a majority. In both cases a leader refuses all writes except revocations.
+    /// The id of a node whose disk is full, if any. This is either the node itself or, on the
+    /// leader, a voter without which there is no majority. While this is set on the leader, the
+    /// leader refuses all writes except revocations.
     pub disk_full: Option<NodeId>,
     /// The node whose full disk makes the leader refuse all writes except revocations, as far as
     /// this node knows.
@@ -81,8 +82,9 @@ pub struct Status {
     /// Difference between the cluster's clock and the median of the voters' clocks, in
     /// milliseconds. Positive if the cluster's clock is ahead.
     pub cluster_clock_ahead_ms: Option<i64>,
-    /// How far the cluster's clock jumped within the last ten minutes, or zero. During those ten
-    /// minutes, rows that expired because of the jump are kept.
+    /// The size of the jump, if the cluster's clock has jumped within the last ten minutes, and
+    /// zero otherwise. For ten minutes after a jump, the sweep doesn't remove the rows that expired
+    /// because of it.
     pub clock_jump: DurationMs,
     /// Statistics of the log since the start.
     pub log: LogStats,
@@ -90,8 +92,9 @@ pub struct Status {
     pub disk_free: Option<u64>,
     /// Whether the node encrypts the files that it writes.
     pub encrypted: bool,
-    /// The number of files that must be rewritten to match the encryption settings: plaintext files
-    /// and those with an earlier key or, if encryption is off, files that are still encrypted.
+    /// The number of files that must be rewritten to match the encryption settings. With encryption
+    /// on, these are the plaintext files and the files encrypted with an earlier key. With
+    /// encryption off, they are the files that are still encrypted.
     pub files_to_replace: usize,
     /// The size in bytes of the applied changes that no checkpoint contains yet.
     pub overlay_bytes: usize,
@@ -119,7 +122,8 @@ pub struct Status {
     pub read_rounds: u64,
     /// Latencies of the stages of operations since this node started.
     pub stages: StageLatencies,
-    /// The status of local checks on this node.
+    /// The status of local checks, which this node serves from its own state without first
+    /// requesting a read index.
     pub local_checks: LocalCheckStatus,
 }
 
@@ -216,8 +220,9 @@ impl HealthMonitor {
             log: self.replica.log().stats(),
             disk_free: self.space.free(),
             encrypted: key_state.is_some_and(|change| change.operator_key().is_some()),
-            // A key change is complete only when the old keys are deleted, after the last file is
-            // rewritten. Report at least 1 until then.
+            // A change of encryption keys is complete only when the old keys have been deleted,
+            // which happens after the last file is rewritten. Until then, report at least one
+            // remaining file.
             files_to_replace: pending_key_change.map_or(0, |change| change.outdated().max(1)),
             overlay_bytes: self.replica.state().overlay_bytes(),
             checkpoint: self.replica.state().checkpointed(),

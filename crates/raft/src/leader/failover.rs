@@ -41,11 +41,13 @@ use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
 use crate::types::{Member, NodeId, Vote};
 
-/// Delay before the best candidate campaigns. It gives the other voters time to detect the leader's
-/// failure, so that they grant their votes.
+/// After the leader has failed, the voter that is best suited to lead waits this long before it
+/// starts an election. The other voters need that time to detect the failure, or they would refuse
+/// their votes.
 const FIRST_CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
-/// Delay before a broken stream is reopened. It is short, because the first call after a break may
-/// still use the broken connection, and only the next call finds the port closed.
+/// Delay before a follower reopens the idle stream with which it monitors the leader. The delay is
+/// short, because detecting a stopped leader may take two calls: the first may still use the broken
+/// connection, and only the second finds the leader's port closed.
 const STREAM_REOPEN_DELAY: Duration = Duration::from_millis(20);
 
 /// Signals when the idle stream to the leader closes. The stream carries no commands, so it never
@@ -66,8 +68,8 @@ impl ForwardSink for DisconnectNotifier {
 /// Monitors the leader for as long as the node runs, and starts an election when the leader fails.
 pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
     let mut leadership = replica.watch_leadership();
-    // The vote with which this node was elected, and when. It is kept after the node is deposed,
-    // until another leader is known.
+    // The Raft vote that made this node the leader, and the time of that election. The value is
+    // kept after this node loses the leadership, until another leader is known.
     let mut own_election: Option<(Vote, Instant)> = None;
     loop {
         let current = leadership.borrow_and_update().clone();
@@ -110,13 +112,17 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
                         sleep(replica.config().timers.heartbeat).await;
                     }
 
-                    // It was a false alarm. Across regions, refuse pre-votes against this leader.
+                    // The leader that seemed to have failed is in contact again. With the timers
+                    // for multiple regions, this node must now refuse other candidates' pre-votes
+                    // itself, because openraft doesn't renew the leader lease that this node has
+                    // released.
                     let has_failover_timeout = replica.config().timers.failover_timeout().is_some();
                     replica.liveness().set_leader_is_back(has_failover_timeout);
                 }
             }
 
-            // This node was deposed just after winning, probably by an overlapping election.
+            // Check whether this node lost the leadership just after it was elected, probably
+            // because another node's election overlapped with its own.
             if current.role == Role::Nobody
                 && let Some((vote, elected_at)) = own_election
                 && replica
@@ -158,8 +164,8 @@ async fn wait_for_closed_port(
         // A dropped sender also means that the stream broke.
         let _ = broken_rx.await;
 
-        // A broken stream alone doesn't prove a failure. Send a request to see if the port is
-        // closed.
+        // A broken stream alone doesn't prove that the leader has stopped. Send the leader a
+        // request, to find out whether its port is closed.
         let response = replica.peers().send_report(leader, member, monitor.own_report()).await;
         if matches!(response, Err(CallError::Closed { .. })) {
             return;
@@ -188,18 +194,20 @@ async fn time_since_leader_contact(replica: &Replica) -> Option<Duration> {
     Some(last_contact.await.ok()??.elapsed())
 }
 
-/// Releases the lease of `lost_leader`, and campaigns repeatedly for up to `election_max`.
+/// Ends the leader lease that this node has granted to `lost_leader`, so that this node can vote
+/// again. Then starts elections repeatedly, for up to `election_max`.
 async fn replace_leader(replica: &Replica, current: &Leadership, lost_leader: NodeId) {
-    // A transfer request that names the lost leader as its own successor transfers nothing, but
-    // makes openraft release the lease, so that this node can vote again.
+    // openraft refuses to vote while the failed leader's lease lasts. To end the lease early, pass
+    // openraft a request to transfer the leadership from the failed leader to that same leader. The
+    // request has no other effect.
     let vote = replica.raft().metrics().borrow_watched().vote;
     let release = TransferLeaderRequest::new(vote, lost_leader, None);
     if replica.raft().handle_transfer_leader(release).await.is_err() {
         return;
     }
 
-    // Stagger the campaigns to avoid split votes: each voter gets a slot of one round trip, in the
-    // order of their ranks.
+    // To avoid split votes, the voters start their elections one round trip apart. The voter that
+    // is best suited to lead starts first.
     let remaining_voters = || current.voters().into_iter().filter(|voter| *voter != lost_leader);
     let candidates = replica.candidates().without(lost_leader);
     let sort_key = |voter: NodeId| (candidates.rank(voter), voter);
@@ -218,8 +226,9 @@ async fn replace_leader(replica: &Replica, current: &Leadership, lost_leader: No
     }
 }
 
-/// Asks the other members to release the leases that they granted to this deposed leader, and
-/// campaigns again. Waits one round trip first, so that a rival with a majority can win instead.
+/// Starts a new election after this node has lost the leadership that it had just won. First asks
+/// the other members to end their leader leases for this node, so that they can vote again. Waits
+/// one round trip before the election, so that another candidate with a majority can win instead.
 async fn campaign_again(replica: &Replica, current: &Leadership, deposed_vote: Vote) {
     let round_trip = replica.config().timers.round_trip_max();
     let others = current.members.iter().filter(|(node, _)| *node != replica.id());

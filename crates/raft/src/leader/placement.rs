@@ -14,10 +14,12 @@ use crate::health::reports::REPORT_INTERVAL;
 use crate::replica::Replica;
 use crate::types::NodeId;
 
-/// How long a voter must be the better candidate before leadership moves to it.
+/// How long another voter must be better suited to lead than the current leader, before the
+/// leadership is transferred to that voter.
 const PLACEMENT_DELAY: Duration = Duration::from_secs(30);
 
-/// Transfers leadership whenever this node leads and another voter is consistently better.
+/// While this node is the leader, transfers the leadership to a voter that has been better suited
+/// to lead, by priority and network latency, for [`PLACEMENT_DELAY`].
 pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
     let mut better_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {
@@ -27,7 +29,8 @@ pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
             continue;
         }
 
-        // Track since when each eligible voter has continuously been better than this node.
+        // For each eligible voter that is better suited to lead than this node, track since when
+        // that has been true without interruption.
         let candidates = replica.candidates();
         let better =
             candidates.better_than(replica.id()).filter(|node| is_eligible(replica, *node));

@@ -38,8 +38,9 @@ impl LeaderTransfer {
     pub(crate) async fn choose_leader(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
         let current = self.replica.require_leader()?;
         if current.is_voter(node) {
-            // Record the operator's choice first, so that this node's first report to the new
-            // leader contains it. Another node will lead in the next term.
+            // Record the operator's choice before the transfer, so that this node's first health
+            // report to the new leader contains the choice. The choice applies to the next term, or
+            // to the current term if the operator has chosen this node.
             self.replica
                 .chosen_leader()
                 .record(node, current.term + u64::from(node != self.replica.id()));
@@ -68,8 +69,9 @@ impl LeaderTransfer {
             return Err(MembersError::Unreachable(node));
         }
 
-        // Only a healthy leader refuses a target with a full disk. An unhealthy one must step down,
-        // and may have no better target.
+        // A healthy leader refuses to transfer the leadership to a voter whose disk is full. An
+        // unhealthy leader allows the transfer, because it must step down and there may be no
+        // better voter.
         let is_healthy = self.replica.health() == Health::Serving
             && !self.space.is_full()
             && !self.reads.has_lost_readiness();
@@ -88,12 +90,14 @@ impl LeaderTransfer {
         wait_result.map(drop).map_err(|_| MembersError::InDoubt)
     }
 
-    /// Returns the best voter to take over leadership, among those that respond within two
-    /// heartbeats. Prefers free disk space, then the best rank, then the smallest lag.
+    /// Returns the best voter to take over the leadership, among those that respond within two
+    /// heartbeat intervals. Prefers voters with free disk space, then those that rank best by
+    /// priority and latency, then those with the smallest replication lag.
     ///
-    /// The voter's clock must be correct and, if this node's disk is full, the voter must have free
-    /// space. A stopping node waives both conditions. A leader with a skewed clock is better than
-    /// no leader, because timestamps are derived from a majority's clocks.
+    /// A voter qualifies only if its clock is correct. If this node's disk is full, the voter must
+    /// also have free space. Neither condition applies if this node is shutting down: a leader with
+    /// a skewed clock is better than no leader, because timestamps are derived from a majority's
+    /// clocks.
     pub(crate) async fn transfer_target(&self) -> MembersResult<NodeId> {
         let voters = self.replica.require_leader()?.voters();
         let timeout = self.replica.config().timers.heartbeat * 2;
@@ -157,8 +161,9 @@ impl LeaderTransfer {
                 tenure = (term, Instant::now());
             }
 
-            // Give a new leader time before judging its health. No node was ready during the
-            // election, and the clock skew was measured by the previous leader.
+            // Wait a while after the election before treating this leader as unhealthy, because its
+            // health data is outdated at first. No node was ready during the election, and the last
+            // clock skew was measured by the previous leader.
             let time_as_leader = tenure.1.elapsed();
             let is_unhealthy = match *health.borrow_and_update() {
                 Health::Fenced(_) => true,

@@ -15,24 +15,28 @@ use tokio::time::Instant;
 
 use crate::types::NodeId;
 
-/// How long a request for the permit, or the leader's refusal, stays valid. Health reports and
-/// their responses renew them once a second.
+/// How long the leader reserves the permit to write a large base file after the holder's last
+/// request, and how long another member waits after the leader's last refusal. Requests and
+/// refusals are repeated once a second, in health reports and their responses.
 const PERMIT_TTL: Duration = Duration::from_secs(3);
 
 /// The permit to write a large base file. Every member tracks its own request here, and the leader
 /// also tracks which member holds the permit.
 #[derive(Default)]
 pub(crate) struct BasePermit {
-    /// The time from which this member may write its base file. Each refusal by the leader
-    /// postpones it. `None` if the member has not requested the permit.
+    /// The time from which this member may write its large base file, or `None` if it has not
+    /// requested the permit to do so. The time is postponed whenever the leader responds that
+    /// another member holds the permit.
     waits_until: Mutex<Option<Instant>>,
-    /// The member that holds the permit, and the time of its last request.
+    /// The member that may currently write a large base file, and the time at which it last
+    /// requested that permit.
     holder: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl BasePermit {
-    /// Requests the permit, and returns whether this member may write its base file now. The
-    /// request stays active until [`BasePermit::release`] is called.
+    /// Requests the permit to write a large base file, and returns whether this member may write
+    /// the file now. Every health report repeats the request until [`BasePermit::release`] is
+    /// called.
     pub(super) fn try_acquire(&self) -> bool {
         let now = Instant::now();
         *self.waits_until.lock().get_or_insert(now + PERMIT_TTL) <= now
@@ -46,16 +50,18 @@ impl BasePermit {
         self.waits_until.lock().is_some()
     }
 
-    /// Handles the leader's response to a health report. If another member holds the permit,
-    /// extends this member's wait.
+    /// Handles the leader's response to a health report. `is_taken` means that another member holds
+    /// the permit to write a large base file. This member then postpones its own base file.
     pub(crate) fn record_response(&self, is_taken: bool) {
         if let Some(deadline) = self.waits_until.lock().as_mut().filter(|_| is_taken) {
             *deadline = Instant::now() + PERMIT_TTL;
         }
     }
 
-    /// On the leader, grants, renews or releases the permit of `node`, as its health report
-    /// requests. Returns true, and changes nothing, if another member holds the permit.
+    /// On the leader, processes whether `node` wants the permit to write a large base file, as
+    /// stated in its health report. If another member holds the permit, changes nothing and returns
+    /// `true`. Otherwise grants or renews the permit if `is_wanted`, releases it if not, and
+    /// returns `false`.
     pub(crate) fn record_report(&self, node: NodeId, is_wanted: bool) -> bool {
         let mut holder = self.holder.lock();
         let is_taken = holder.is_some_and(|(other, requested_at)| {
@@ -78,7 +84,8 @@ mod tests {
     async fn one_member_holds_the_permit_until_it_releases_or_stops_reporting() {
         let leader = BasePermit::default();
         let members = <[BasePermit; 3]>::default();
-        // Simulates eight seconds of reports, and returns the members that may write afterwards.
+        // Simulates eight seconds of health reports, and returns the members that may then write a
+        // base file.
         let writers_after_reports = async |reporting: &[usize], requesting: &[usize]| {
             let mut writers = Vec::new();
             for _ in 0..8 {
@@ -99,7 +106,8 @@ mod tests {
         members[0].release();
         assert_eq!(writers_after_reports(&[0, 1, 2], &[1, 2]).await, [1]);
 
-        // Member 1 stops reporting, so its permit expires.
+        // Member 1 stops sending health reports, so its permit to write a base file expires, and
+        // member 2 gets the permit.
         assert_eq!(writers_after_reports(&[0, 2], &[2]).await, [2]);
         assert_eq!(writers_after_reports(&[], &[0]).await, [0], "no leader means no refusal");
     }

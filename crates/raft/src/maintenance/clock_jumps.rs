@@ -27,12 +27,15 @@ use crate::write::Writes;
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Offset between the hosts' clocks and the cluster's clock at which a warning is logged.
 const CLOCK_OFFSET_THRESHOLD_MS: u64 = 10_000;
-/// The hosts' clocks count as corrected once they are at least this far behind the cluster's clock.
+/// After incorrect host clocks have made the cluster's clock jump ahead, the host clocks count as
+/// corrected once they are at least this far behind the cluster's clock.
 const CLOCK_CORRECTION_MIN: DurationMs = DurationMs::from_secs(60);
-/// How long a new cluster waits for the hosts' clocks to settle before it sets its clock back.
-/// Waiting is safe, because a new cluster has no expired data that could become active again.
+/// If the hosts' clocks go back after a cluster has been formed, the new cluster waits this long
+/// for them to settle before it sets its own clock back. Waiting is safe, because a new cluster has
+/// no expired data that could become active again.
 const NEW_CLUSTER_REVERT_DELAY: Duration = Duration::from_secs(300);
-/// Timeout for reverting a jump. Adjusting the rows written since the jump needs a full scan.
+/// Timeout for reverting a jump of the cluster's clock. It is long, because all rows must be
+/// scanned to adjust those that were written since the jump.
 const REVERT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The clock warnings that have already been logged.
@@ -60,7 +63,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
         };
 
         let since = *corrected_since.get_or_insert_with(Instant::now);
-        // A jump of zero length is the initial setting of a new cluster's clock.
+        // The state records the first setting of a new cluster's clock as a jump of zero length. In
+        // that case, wait for the hosts' clocks to settle before setting the cluster's clock back.
         if jump.span() == DurationMs(0) && since.elapsed() < NEW_CLUSTER_REVERT_DELAY {
             continue;
         }
@@ -102,13 +106,14 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<
     logged.jump = jump.or(logged.jump);
 }
 
-/// Returns the time of the voters' hosts, if this node is the leader and those clocks have been
-/// corrected since they caused `jump`.
+/// Returns the current time according to the voters' host clocks, if those clocks have been
+/// corrected since they caused `jump` in the cluster's clock. Returns `None` otherwise, or if this
+/// node is not the leader.
 fn corrected_host_time(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
     let leads = replica.leads_and_serves();
     let (now, host_time) = replica.stamps().cluster_and_voter_time().filter(|_| leads)?;
-    // The real time can't be earlier than the cluster's time without the jump. Host clocks that
-    // show an earlier time are still incorrect.
+    // The real time is at least the time that the cluster's clock would show if it had not jumped.
+    // So host clocks that show an earlier time are still incorrect.
     let is_plausible = host_time.plus(CLOCK_CORRECTION_MIN) >= jump.time_without_jump(now);
     (is_plausible && now.since(host_time) >= CLOCK_CORRECTION_MIN).then_some(host_time)
 }
@@ -122,7 +127,8 @@ pub(crate) async fn set_clock_back(
 ) -> MembersResult<DurationMs> {
     replica.require_leader()?;
 
-    // The state records a jump only when an entry is applied, so commit a harmless entry first.
+    // The state records a clock jump only when it applies the next entry. So first commit a
+    // harmless command, which only computes a digest of the state.
     writes.propose_internal(Operation::DigestAt).await.map_err(MembersError::refused)?;
     let jump = replica.with_view(|view, _| Jump::last(view)).and_then(|jump| jump);
     let jump = jump.map_err(MembersError::refused)?;

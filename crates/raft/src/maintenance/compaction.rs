@@ -35,14 +35,15 @@ use crate::write::disk_space::{DiskFullPeriod, DiskSpace};
 
 /// The interval at which the node checks whether a compaction is due.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum size of the log that is retained for lagging members, further limited to half of the
-/// available space. A member that needs older entries receives the base as a snapshot.
+/// The maximum size of the log that is retained for lagging members. The retained log also never
+/// takes more than half of the available disk space. A member that needs older entries receives the
+/// base file as a snapshot.
 const RETAINED_LOG_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// The target maximum for the log written since the last base file. A new member has to replay all
-/// of that log.
+/// The size that the log written since the last base file should not exceed. It is limited because
+/// a new member has to replay all entries after the base file.
 const REPLAYED_LOG_BYTES: u64 = 512 * 1024 * 1024;
-/// The log may always grow to the base file's size divided by this number before a new base file is
-/// due. This limits how often a very large base file is rewritten.
+/// Limits how often a very large base file is rewritten. Log growth makes a new base file due only
+/// once the log has grown by at least the size of the current base file divided by this number.
 const REPLAYED_LOG_DIVISOR: u64 = 8;
 /// Base files below this size are written quickly, so a member doesn't wait for the [`BasePermit`].
 const PERMIT_BYTES_MIN: u64 = 16 * 1024 * 1024;
@@ -80,7 +81,8 @@ impl Compaction {
         (self.bases.load(Ordering::Relaxed), time)
     }
 
-    /// Watches the storage, builds bases when they are due, and purges the log.
+    /// Monitors the disk space, builds a base file whenever one is due, and purges the log entries
+    /// that the base file covers.
     pub(crate) async fn run(&self, is_lagging: impl Fn() -> bool) {
         let mut disk_full_period = DiskFullPeriod::default();
         let mut log_full = self.space.watch_log_full();
@@ -134,14 +136,16 @@ impl Compaction {
         match worker::run("jeton-keys", finish).await {
             Ok(Ok(true)) => tracing::info!("the change of encryption_keys is complete"),
             Ok(Ok(false)) => {}
-            // The next check retries. Until then, the status shows the key change as incomplete.
+            // The next periodic check tries again to remove the old encryption keys. Until that
+            // succeeds, the status shows the key change as incomplete.
             Ok(Err(error)) => tracing::debug!(%error, "earlier keys can't be removed yet"),
             Err(error) => tracing::debug!(%error, "earlier keys can't be removed yet"),
         }
     }
 
-    /// Returns whether the log has entries that don't use the current encryption key, and can't be
-    /// purged until a new base file covers them.
+    /// Returns whether any log entry that the base file doesn't cover was written without the
+    /// current encryption key. Such an entry can be purged only after a new base file has been
+    /// built.
     fn log_is_outdated(&self) -> bool {
         self.replica.log().outdated_upto()
             > self.replica.state().base().map(|base| base.marker.index)
@@ -166,9 +170,11 @@ impl Compaction {
         }
     }
 
-    /// Returns whether to build a base file now. One is due when the log or the changes in memory
-    /// have grown large enough since the last one, and earlier if the disk is full. A large base
-    /// file also waits until this member has caught up and holds the permit, unless it is urgent.
+    /// Returns whether to build a base file now. A base file is due when the log or the changes in
+    /// memory have grown enough since the previous base file, and earlier if the disk is full.
+    ///
+    /// A large base file is postponed until this node has caught up with the leader and holds the
+    /// [`BasePermit`], unless the file is overdue or the disk is full.
     fn is_time_for_base(&self, is_lagging: bool) -> bool {
         let config = self.replica.config();
         let log = self.replica.log();
@@ -190,12 +196,14 @@ impl Compaction {
             return false;
         }
 
-        // A lagging member catches up first, and lets another member have the permit meanwhile.
+        // If this node lags behind the leader, it catches up before it writes a large base file.
+        // Release the permit, so that another member can write its base file meanwhile.
         if is_lagging {
             self.permit.release();
         }
 
-        // The permit is not needed for a small file, on a full disk, or when the file is overdue.
+        // Only one member at a time gets the permit to write a base file. Write without that permit
+        // if the base file is small or overdue, or if the disk is full.
         base_bytes < PERMIT_BYTES_MIN
             || !is_lagging && self.permit.try_acquire()
             || log.is_disk_full()
@@ -256,13 +264,13 @@ impl Compaction {
         worker::run("jeton-forget", move || remove_older_files(&replica)).await?
     }
 
-    /// Builds a base, and purges the log entries that it covers.
+    /// Builds a base file, and purges the log entries that the file covers.
     pub(crate) async fn rebase(&self) -> io::Result<()> {
         let started_at = Instant::now();
         let previous_base = self.replica.state().base();
         let build_result = match self.replica.machine().build_base().await {
-            // There is no space for a new checkpoint. Build the base file from the previous
-            // checkpoint instead, which frees space for the next one.
+            // The disk has no space for a new checkpoint. Build the base file from the previous
+            // checkpoint instead. That frees disk space for the next checkpoint.
             Err(error) if disk::is_full(&error) => {
                 self.replica.machine().build_base_from_checkpoint().await
             }
@@ -279,7 +287,8 @@ impl Compaction {
             self.bases.fetch_add(1, Ordering::Relaxed);
         }
 
-        // openraft purges only entries that a snapshot covers, so register the base file as one.
+        // openraft purges only entries that a snapshot covers, so register the base file as a
+        // snapshot.
         let to_io_error = |error: openraft::errors::Fatal<_>| io::Error::other(error.to_string());
         self.replica.raft().trigger().snapshot().await.map_err(to_io_error)?;
         let waiter = self.replica.raft().wait(Some(Duration::from_secs(30)));
@@ -322,7 +331,8 @@ impl Compaction {
         };
         let Some(slowest_match_index) = slowest_match_index else { return base };
 
-        // Keep what the slowest member lacks, up to the size limit for the retained log.
+        // Keep the log entries that the slowest member has not received yet, as far as they fit
+        // into the size limit for the retained log.
         let first_retained = self.replica.log().first_within(self.retained_log_bytes());
         base.min(slowest_match_index.max(first_retained.saturating_sub(1)))
     }

@@ -40,7 +40,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Members
 
 async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership) {
     let levels = &replica.progress().levels;
-    // If a membership change holds the lock, try again after the next report.
+    // If a membership change is in progress, don't raise the level now. The next health report
+    // triggers another attempt.
     let Some(_guard) = membership.try_lock_changes() else { return };
     let leadership = replica.leadership();
     if !leadership.is_leader() || replica.not_serving_reason().is_some() {
@@ -55,8 +56,9 @@ async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership
 
     match writes.propose_internal(Operation::RaiseLevel(level)).await {
         Ok(_) => tracing::info!(%level, "all members support this level: it is in force"),
-        // The entry may still be committed. Keep the lock, so that no member is added, until the
-        // level has risen or this leadership has ended.
+        // The entry that raises the level may still be committed. Keep holding the membership lock
+        // until the level has risen or this node's term as leader has ended, so that no member with
+        // an older release is added meanwhile.
         Err(ProposeError::Unknown { .. } | ProposeError::DeadlineExceeded { sent: true }) => {
             let term = leadership.term;
             while levels.in_force() < level {

@@ -68,8 +68,10 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     }
 }
 
-/// Reloads the cached time of the next expiry from the state. The cache is reset first, and all
-/// updates only move it earlier, so an expiry that is added concurrently is not lost.
+/// Reads from the state when the next lock lease or waiter expires, and caches that time.
+///
+/// An expiry that is added concurrently is not lost: this function clears the cached time before it
+/// reads the state, and every update keeps the earlier of the old and the new time.
 fn reload_next_expiry(replica: &Replica) {
     // `u64::MAX` means that no expiry is pending.
     replica.progress().lease_due.store(u64::MAX, Ordering::Release);
@@ -94,11 +96,13 @@ fn time_to_next_expiry(replica: &Replica) -> Option<Duration> {
         return None;
     }
 
-    // Read the applied lease clock before the time elapsed since. If an entry is applied between
-    // the two reads, the sum is too small rather than too large, so no expiry is proposed early.
+    // The current time on the lease clock is its value at the last applied entry plus the time
+    // elapsed since that entry. Read the two in this order: if an entry is applied in between, the
+    // sum is too small rather than too large, so no expiry is proposed early.
     let applied_clock_ms = replica.progress().lease_clock.load(Ordering::Acquire);
     let uncounted = replica.stamps().uncounted_lease_time(Instant::now());
-    // The lease clock is stopped until this leader's first entry, so have one proposed now.
+    // The clock that times lock leases doesn't run until this leader has proposed its first entry.
+    // Return zero, so that the caller proposes an entry now.
     let Some(uncounted) = uncounted else { return Some(Duration::ZERO) };
     Some(Duration::from_millis(
         due.saturating_sub(applied_clock_ms.saturating_add(millis(uncounted))),

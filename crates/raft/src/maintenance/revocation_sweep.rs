@@ -19,15 +19,16 @@ use super::sweeps::has_spent_budget;
 use crate::replica::Replica;
 use crate::write::Writes;
 
-/// The delay after a sweep step, as a multiple of the step's work time. It applies while clients
-/// are writing, or when the step's rows were large.
+/// The delay after a sweep step is the step's work time multiplied by this factor, if clients are
+/// writing or if the step processed large rows.
 const BUSY_DELAY_FACTOR: u32 = 4;
-/// How often a leader checks for a new predicate.
+/// How often the leader checks for a new revocation by predicate that it has to sweep.
 const PREDICATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before retrying a failed step.
 const STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// On the leader, sweeps the oldest predicate of each tenant, round-robin.
+/// While this node is the leader, marks the families that revocations by predicate have revoked.
+/// The tenants take turns, and each tenant's oldest predicate is swept first.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut tenant_cursor = None;
     let mut checked_index = None;
@@ -43,7 +44,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
         checked_index = Some(applied);
         let step = || sweep_step(replica, writes, next_due(replica, &mut tenant_cursor));
         let delay = steps::repeat(replica, step).await;
-        // Any other delay means that a step failed, so retry even if nothing new is applied.
+        // A delay other than the normal poll interval means that a sweep step failed. Clear
+        // `checked_index`, so that the step is retried even if no new entry is applied.
         if delay != PREDICATE_POLL_INTERVAL {
             checked_index = None;
         }
@@ -66,8 +68,8 @@ fn next_due(replica: &Replica, tenant_cursor: &mut Option<TenantId>) -> Result<D
     Ok(due)
 }
 
-/// Proposes one step of the sweep `due`. If there is no sweep or the proposal fails, returns `Done`
-/// with the delay before the next check.
+/// Proposes one step of the revocation sweep that `due` identifies. If no sweep is due or the
+/// proposal fails, returns `Done` with the delay after which the caller should look for work again.
 async fn sweep_step(
     replica: &Replica,
     writes: &Writes,

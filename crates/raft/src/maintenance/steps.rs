@@ -15,8 +15,8 @@ use crate::replica::distances::{PACING_INTERVAL_MIN, REMOTE_ROUND_TRIP_MIN};
 
 /// The outcome of a sweep step.
 pub(super) enum StepOutcome<T> {
-    /// More work remains. The delay before the next step is the step's work time multiplied by this
-    /// factor.
+    /// The sweep has more work to do. The next step follows after a delay, which is the work time
+    /// of the finished step multiplied by the contained factor.
     Continue(u32),
     /// The sweep has finished with this result.
     Done(T),
@@ -30,8 +30,8 @@ where
     F: Future<Output = StepOutcome<T>>,
 {
     let mut in_flight = FuturesUnordered::new();
-    // Steps are pipelined only after the first has returned and set `interval`, because most sweeps
-    // need only one step.
+    // Run the first step alone, because most sweeps need only one step. Several steps may be in
+    // flight only after the first step has finished and `interval` is set.
     let mut last_start = Instant::now();
     let mut interval = None::<Duration>;
 
@@ -42,7 +42,9 @@ where
             biased;
             Some((outcome, elapsed)) = in_flight.next() => match outcome {
                 StepOutcome::Continue(factor) => {
-                    // The interval runs from start to start, so it covers the work and the delay.
+                    // `interval` is the time from the start of one step to the start of the next.
+                    // It consists of the step's work time and a delay of `factor` times that work
+                    // time.
                     interval = Some(work_time(elapsed, replica) * (1 + factor));
                 }
                 StepOutcome::Done(result) => return result,
@@ -62,7 +64,8 @@ where
 fn work_time(elapsed: Duration, replica: &Replica) -> Duration {
     match replica.distances().call_latency() {
         latency if latency < REMOTE_ROUND_TRIP_MIN => elapsed,
-        // Across regions, also subtract the time that the step waited for its batch to be sent.
+        // If the quorum is in another region, subtract both the network latency and the time that
+        // the step's command waited for its batch to be sent.
         latency => elapsed.saturating_sub(latency + PACING_INTERVAL_MIN).max(PACING_INTERVAL_MIN),
     }
 }

@@ -1,4 +1,5 @@
-//! The leader's regular proposals: digests of the whole state, and sweeps that remove expired rows.
+//! The commands that the leader proposes periodically: one makes every member compute a digest of
+//! its whole state, and the other sweeps expired rows.
 
 use std::time::Duration;
 
@@ -20,18 +21,19 @@ const SWEEP_IDLE_FACTOR: u32 = 10;
 const SWEEP_DEFERRALS_MAX: u32 = 5;
 /// Delay after a step under load, as a multiple of the step's work time.
 const SWEEP_DELAY_FACTOR: u32 = 3;
-/// The minimum number of rows per sweep step. It is small, because client commands queue behind a
-/// step. Each client command since the previous step raises the limit by one row, so that the sweep
-/// keeps up with the load.
+/// The minimum number of rows that one sweep step may examine. The number is small, because client
+/// commands have to wait while a step is applied. To keep up with the load, a step may examine one
+/// more row for each client command since the previous step.
 const STEP_ROWS_MIN: u32 = 16;
 /// The cluster counts as idle when no client has written for this long. Sweep steps then double in
 /// size.
 const IDLE_THRESHOLD: Duration = Duration::from_millis(20);
-/// If a sweep step takes longer than this, the next step is halved even without load, because the
-/// rows may be coming from disk.
+/// If a sweep step takes longer than this, the next step examines half as many rows, even if no
+/// client is writing. A slow step may mean that the rows are being read from disk.
 const STEP_TIME_MAX: Duration = Duration::from_millis(40);
-/// The interval at which a long-running sweep adjusts its minimum step size. The size is halved if
-/// the expiry index has shrunk since the last adjustment, and doubled otherwise.
+/// The interval at which a long-running sweep adjusts its minimum number of rows per step. If the
+/// index of expiring rows has shrunk since the last adjustment, the sweep is keeping up, and the
+/// minimum is halved. Otherwise the minimum is doubled.
 const STEP_REVIEW_INTERVAL: Duration = Duration::from_secs(45);
 
 /// While this node is the leader, periodically makes all members compute a digest of their state,
@@ -49,7 +51,8 @@ pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
         let applied = replica.applied_index();
         if replica.leads_and_serves() && applied > digested_index {
             let result = writes.propose_internal(Operation::DigestAt).await;
-            // Count the digest's own entry, so that it doesn't trigger another digest.
+            // The digest command takes a log entry itself. Count that entry as covered, or it would
+            // trigger another digest even in an idle cluster.
             digested_index = applied + u64::from(result.is_ok());
         }
     }
@@ -64,7 +67,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     // An interval of zero disables sweeps.
     while !delay.is_zero() {
         sleep(period).await;
-        // After an empty sweep, skip intervals until the delay is used up or a row expires.
+        // After a sweep that removed nothing, `delay` spans several sweep intervals. Don't sweep
+        // until that delay has passed, unless a row expires earlier.
         if delay > period && !has_expired_row(replica) {
             delay -= period;
             continue;
@@ -82,8 +86,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
                 if replica.distances().call_latency() < REMOTE_ROUND_TRIP_MIN {
                     sweep_step(replica, writes, size.next(writes.counts()[1], growth))
                 } else {
-                    // Across regions, always use the largest step: it is short compared with a
-                    // round trip.
+                    // If the quorum is in another region, always sweep the maximum number of rows
+                    // per step. Even such a step takes little time compared with a round trip.
                     sweep_step(replica, writes, (limits::SWEEP_ROWS_MAX, false))
                 }
             };
@@ -92,8 +96,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     }
 }
 
-/// Returns whether any row has expired. The sweep should then not stay idle, because subscribers
-/// may be waiting for the expiry event.
+/// Returns whether any expired row awaits removal. If so, the next sweep should not be postponed,
+/// because subscribers may be waiting for the row's expiry event.
 fn has_expired_row(replica: &Replica) -> bool {
     let due = replica.with_view(|rows, _| read::next_expiry_due(rows)).flatten().ok().flatten();
     due.is_some() && due <= replica.stamps().estimate()
@@ -102,8 +106,8 @@ fn has_expired_row(replica: &Replica) -> bool {
 /// Chooses the number of rows for each sweep step: few while clients write, and more while the
 /// cluster is idle.
 struct StepSize {
-    /// When `rows_min` was last adjusted, and the net number of entries that the expiry index had
-    /// gained by then.
+    /// The time at which `rows_min` was last adjusted, and the growth of the expiry index (entries
+    /// added minus entries removed) up to that time.
     last_review: (Instant, i64),
     rows_min: u32,
     last_step: Instant,
@@ -158,7 +162,8 @@ impl StepSize {
             None => u64::from(2 * self.rows),
         };
 
-        // Count the step's own command, so that the next call doesn't mistake it for a client's.
+        // Add one to `commands` for the sweep step that is about to be proposed. Otherwise the next
+        // call would count that step as a client's command.
         (self.rows, self.commands) = (rows.min(limits::SWEEP_ROWS_MAX.into()) as u32, commands + 1);
         (self.rows, self.last_client_write.is_some())
     }
@@ -204,10 +209,12 @@ mod tests {
     async fn step_size_tracks_the_load_and_grows_when_idle() {
         let mut size = StepSize::new(0, 0);
         let mut next = |client_commands| size.next(size.commands + client_commands, || 0).0;
-        // Steps double while idle. Under load they are 16 rows plus one per client command.
+        // The inputs are the numbers of client commands since the previous step, and the outputs
+        // are the step sizes in rows. The size doubles while the cluster is idle. Under load, it is
+        // 16 rows plus one row per client command, up to 1,000.
         assert_eq!([0, 0, 0, 1, 0, 20, 5_000].map(&mut next), [32, 64, 128, 17, 16, 36, 1_000]);
 
-        // A slow step halves the next one.
+        // After a step that took too long, the next step examines half as many rows.
         sleep(STEP_TIME_MAX * 2).await;
         assert_eq!([0, 0].map(&mut next), [500, 1_000]);
     }

@@ -41,7 +41,8 @@ async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberN
     let leadership = replica.leadership();
     let level_supports_names = replica.progress().levels.in_force() >= Level::OF_IDENTITIES;
     if !leadership.is_leader() {
-        // Only the leader needs the presented certificates, and a new leader collects them again.
+        // Forget the certificates that members have presented. Only the leader needs them, and each
+        // new leader collects them again from the members' health reports.
         names.forget_presented();
         return;
     }
@@ -65,9 +66,12 @@ async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberN
     }
 }
 
-/// Checks at startup that this node's peer TLS settings are usable, and stores whether it requires
-/// TLS. Switching to required TLS fails unless all other members have presented a certificate. That
-/// rule doesn't apply to a new node, or to one that already required TLS.
+/// Checks at startup that this node's peer TLS settings are usable, and records in the data
+/// directory whether the node requires TLS.
+///
+/// Fails if an existing member starts to require TLS before all other members have presented a
+/// certificate, because it would lock those members out. A new node, and a node that already
+/// required TLS, are exempt from that check.
 pub(crate) async fn check_required_tls(
     replica: &Replica,
     names: &MemberNames,
@@ -81,7 +85,8 @@ pub(crate) async fn check_required_tls(
         return Err(StartError::Config(message));
     }
 
-    // Find a member without a stored certificate name, which required TLS would lock out.
+    // Look for a member that has no stored certificate name. That member would be locked out once
+    // TLS is required.
     let effective =
         replica.raft().with_raft_state(|state| state.membership_state.effective().clone());
     let effective = effective.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
@@ -97,7 +102,8 @@ pub(crate) async fn check_required_tls(
         )
     });
 
-    // Refuse only the switch to required TLS, not a restart with the same setting.
+    // A member without a certificate prevents this node's start only if this node is newly
+    // requiring TLS. If it already required TLS before this restart, it may start.
     let persist = move || {
         if let Some(refusal) = refusal.filter(|_| is_tls_required)
             && !dir.requires_tls().map_err(boxed(StartError::DataDir))?

@@ -115,7 +115,8 @@ impl Membership {
             offer_membership(connector, &invitation, &member.peer_addr, || self.allocate_id());
         let offer_result = timeout_at(deadline, offer).await?;
         let (node, advertised) = match offer_result {
-            // An earlier attempt added the node. Promote it now, unless it will be promoted anyway.
+            // An earlier attempt has already added the node. If the node should be a voter, promote
+            // it now, unless it is already requesting its own promotion in its health reports.
             Err(JoinError::AlreadyMember { node, .. }) => {
                 if voter && !self.requests_promotion(node) {
                     self.promote_locked(&leadership, node, deadline).await?;

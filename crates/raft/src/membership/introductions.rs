@@ -73,10 +73,11 @@ pub(crate) struct Introductions {
     /// The id that distinguishes this node's data directory from all other directories.
     incarnation: Incarnation,
     boot_history: Mutex<BootHistory>,
-    /// The data directory. The reference is weak, so that a stopping node can release the
-    /// directory.
+    /// The data directory. The reference is weak, so that it doesn't keep the directory locked
+    /// after the node has stopped.
     dir: Weak<DataDir>,
-    /// Whether the leader has accepted this node's last report, and knows its address.
+    /// Whether the leader has accepted this node's last health report, and knows this node's
+    /// current address.
     known_to_leader: AtomicBool,
 }
 
@@ -107,7 +108,8 @@ impl Introductions {
         self.incarnation
     }
 
-    /// Returns a client with separate connections, for nodes that may not be members.
+    /// Returns a client for calling nodes that may not be members of this cluster. It shares no
+    /// connections with Raft's traffic.
     pub(crate) fn new_client(&self) -> JoinClient {
         JoinClient::new(Arc::clone(&self.connector))
     }
@@ -117,14 +119,16 @@ impl Introductions {
         resolver::resolve_all(&*self.resolver, &self.replica.config().join).await.addresses
     }
 
-    /// Returns whether `incarnation` identifies the data directory that is on record for `node`.
-    /// Also returns true if none is on record yet.
+    /// Returns whether `incarnation`, the random id of a data directory, equals the id that is on
+    /// record for `node`. Also returns `true` if no id is on record yet.
     pub(crate) fn accepts_incarnation(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let boot_history = self.boot_history.lock();
         boot_history.peers.get(&node).is_none_or(|known| known.incarnation == incarnation)
     }
 
-    /// Returns the member's last known boot id, if the member has restarted since.
+    /// Returns the boot id (the random id of one process start) that this node has on record for
+    /// `peer`, if `peer` now reports a different one. Returns `None` if the ids are equal or none
+    /// is on record.
     fn previous_boot_id(&self, peer: &Introduction) -> Option<u64> {
         let boot_history = self.boot_history.lock();
         let known = boot_history.peers.get(&peer.identity.node)?;
@@ -161,8 +165,9 @@ impl Introductions {
         Ok(true)
     }
 
-    /// Persists the members' boot ids, so that this node still detects outdated copies of their
-    /// data directories after it restarts.
+    /// Persists the latest known boot id (the random id of a process start) of each member. With
+    /// these ids, this node can detect a member that runs on an outdated copy of its data
+    /// directory, even after this node has restarted.
     async fn persist_boot_history(&self) {
         let Some(dir) = self.dir.upgrade() else { return };
         let boot_history = self.boot_history.lock().clone();
@@ -191,7 +196,9 @@ impl Introductions {
         self.known_to_leader.store(is_known, Ordering::Release);
     }
 
-    /// Whether this node leads with a quorum, or the leader knows its address.
+    /// Returns whether this node is in contact with its cluster. A leader is in contact if it has a
+    /// quorum. A follower is in contact if the leader accepts its health reports and knows its
+    /// current address.
     fn has_contact(&self) -> bool {
         let leadership = self.replica.leadership();
         match leadership.role {
@@ -204,7 +211,8 @@ impl Introductions {
         }
     }
 
-    /// Introduces this node at startup, and whenever it has lost contact with the cluster.
+    /// Announces this node's id and address to the other members: at startup, and whenever the node
+    /// has lost contact with the cluster.
     pub(crate) async fn run(&self) {
         let client = self.new_client();
         let mut learned_addresses = BTreeSet::new();
@@ -228,8 +236,8 @@ impl Introductions {
         }
     }
 
-    /// Introduces this node concurrently at all known addresses. Returns the member addresses in
-    /// the responses, which the next attempt also contacts.
+    /// Sends this node's identity and address to all known addresses concurrently. Returns the
+    /// member addresses that the responses list, so that the next attempt can contact those, too.
     async fn introduce(
         &self,
         client: &JoinClient,
@@ -253,7 +261,8 @@ impl Introductions {
                     reported_addresses.extend(members);
                     self.handle_result(result, logged_reasons).await;
                 }
-                // The node is down, has moved, or runs a release that doesn't know introductions.
+                // The called node is down, has a new address, or runs a release that doesn't
+                // support this RPC.
                 Err(error) => tracing::debug!(%error, "an introduction request failed"),
             }
         }
@@ -296,8 +305,8 @@ impl Introductions {
             return Ok(());
         }
 
-        // If a member has restarted at a new address while its previous process still runs at the
-        // old one, the new process runs on a copy.
+        // If a member has started at a new address while its previous process still runs at the old
+        // address, the new process must be using a copy of the member's data directory. Refuse it.
         let previous = self.replica.peers().addresses().get(node);
         let moved_from = previous.filter(|previous| previous.peer_addr != member.peer_addr);
         if let (Some(boot_id), Some(previous)) = (self.previous_boot_id(peer), &moved_from)
@@ -350,12 +359,14 @@ impl Introductions {
             return IntroductionResult::RetryLater(reason);
         }
 
-        // The same boot id means that this node has called itself through another address.
+        // The caller has this node's id. If it also has this process's boot id, this node has
+        // called itself through another address.
         if node == self.replica.id() {
             return if introduction.boot_ids.last() == caller.boot_ids.last() {
                 IntroductionResult::Accepted(introduction)
             } else {
-                // Two nodes have the same id. Only the other members can tell which is the copy.
+                // The caller is another process with this node's id, so one of the two runs on a
+                // copy of the data directory. Only the other members can determine which one.
                 IntroductionResult::RetryLater(format!(
                     "node {node} runs at {}, too, with a copy of the same data directory: stop one \
                      of them",
@@ -365,8 +376,9 @@ impl Introductions {
         }
 
         if !self.has_member(node) {
-            // This node's member list may be stale. Report a removal only as the leader, after
-            // confirming leadership with a quorum and checking the list again.
+            // The caller is not in this node's member list, but that list may be stale. So only the
+            // leader responds that the caller was removed, and only after it has confirmed its
+            // leadership with a quorum and checked the list again.
             let leads = self.replica.leads();
             if leads
                 && self.reads.linearizable_point(Instant::now() + CONFIRM_TIMEOUT).await.is_ok()

@@ -49,8 +49,8 @@ impl Membership {
     }
 
     async fn resume_next_change(&self, leadership: &Leadership) -> MembersResult<()> {
-        // If another task holds the lock, leave it to that task, which first completes any
-        // interrupted change.
+        // If another task is changing the membership, do nothing. That task completes any
+        // interrupted change before it makes its own.
         let Some(_guard) = self.try_lock_changes() else { return Ok(()) };
         let deadline = Instant::now() + STEP_TIMEOUT;
 

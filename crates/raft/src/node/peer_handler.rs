@@ -32,7 +32,8 @@ use crate::types::{LogId, NodeId, Vote};
 /// The server layer's callbacks for peer requests. They serve the reads that other nodes forward,
 /// and describe this node for the cluster status.
 pub trait RelayHandler: Send + Sync {
-    /// Encodes the server's description of this node. The caller then adds it to `status`.
+    /// Encodes the details that the server layer reports about this node. The caller adds the
+    /// returned bytes to `status`.
     fn report(&self, status: &Status) -> Bytes;
 
     /// Serves one encoded read. Returns `None` if that isn't possible before the deadline.
@@ -94,7 +95,8 @@ impl PeerHandler for Parts {
     }
 
     async fn serve_relayed_read(&self, operation: Bytes, deadline: Instant) -> Option<Bytes> {
-        // Decline the read if this node lags too, because it could only forward the read again.
+        // If this node lags too, decline the forwarded read, because this node would have to
+        // forward it once more.
         self.relay
             .get()
             .filter(|_| !self.reads.is_lagging())?
@@ -113,8 +115,8 @@ impl PeerHandler for Parts {
             return Err(leadership.role.not_leader());
         }
 
-        // Refuse the reports of a removed node. That makes it send an introduction, whose response
-        // tells it that it was removed.
+        // Refuse the health reports of a removed node. That node then contacts the members again
+        // with an introduction request, and learns of its removal from the leader's response.
         if !leadership.has_member(report.node) {
             return Err(NotLeader { leader: None });
         }
@@ -153,8 +155,8 @@ impl PeerHandler for Parts {
 
         let verification = worker::run("jeton-verify", move || match state.receive(&path) {
             Ok(received) => Ok((received.marker().clone(), Some(Box::new(received)))),
-            // This node's state is already at least as new. Read only the file's metadata, because
-            // openraft will not install the snapshot.
+            // This node's state is at least as new as the snapshot, so openraft will not install
+            // the snapshot. Read only the file's metadata.
             Err(StateError::NotNewer { .. }) => {
                 Ok((BaseReader::open(disk.as_ref(), &path)?.marker().clone(), None))
             }

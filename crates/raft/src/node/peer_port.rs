@@ -23,7 +23,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum number of open connections whose callers have not yet identified themselves as nodes. Up
 /// to the same number of further connections may be in the process of closing.
 const UNIDENTIFIED_CONNECTIONS_MAX: u64 = 32;
-/// Maximum number of bytes that all unidentified connections may send in total.
+/// The maximum total number of bytes accepted from all connections whose callers have not yet
+/// identified themselves as nodes.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 
 type ConnectionStream = BoxStream<'static, std::io::Result<IncomingConnection>>;
@@ -41,11 +42,13 @@ pub(super) async fn listen(
     }
 }
 
-/// Returns the stream of accepted connections. Each connection starts "on probation": it may be
-/// evicted until it presents a node's certificate or makes an accepted call. This keeps unknown
-/// callers from exhausting the file descriptors.
+/// Returns the stream of connections that the peer port accepts. Each connection starts "on
+/// probation", which means that this node may close it to make space for others. Probation ends
+/// when the caller presents a node's certificate or makes a call that is accepted. So unknown
+/// callers can't exhaust the file descriptors.
 pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> ConnectionStream {
-    // Unidentified callers get only a small share of the process's file descriptors.
+    // Limit the connections whose callers have not yet identified themselves as nodes to a small
+    // share of the process's file descriptors.
     let file_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     let capacity = (file_limit / 32).clamp(4, UNIDENTIFIED_CONNECTIONS_MAX) as usize;
     let connections = OpenConnections::new(capacity, capacity, UNIDENTIFIED_BYTES_MAX);
@@ -58,7 +61,8 @@ pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Connecti
             Ok(names.accept(stream).on_probation(connections.admit(Some(remote_addr.ip()), socket)))
         });
 
-        // The usual cause of a failure is a lack of file descriptors, so free one.
+        // `accept` usually fails because the process has run out of file descriptors, so close the
+        // oldest connection of an unidentified caller.
         if accepted.is_err() {
             connections.evict_oldest();
             tokio::time::sleep(ACCEPT_BACKOFF).await;

@@ -83,8 +83,8 @@ impl OpenedNode {
     pub(super) async fn finish(self) -> Result<(Arc<Parts>, NodeResources), StartError> {
         let Self { config, mut seams, dir, port, progress } = self;
 
-        // A directory that is already stamped with a cluster id and a node id may contain a log.
-        // Open it now, because a node with a log must refuse offers of membership.
+        // If the data directory already has a cluster id and a node id, it may contain a log. Open
+        // the log now, because a node with a log must refuse offers of membership.
         let opened_stores = match dir.current_stamp() {
             Some(_) => Some(stores::open(&config, &seams.disk, &dir).await?),
             None => None,

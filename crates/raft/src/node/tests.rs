@@ -96,7 +96,8 @@ async fn node_with_rotated_token() -> (tempfile::TempDir, Node, Arc<ManualClock>
     config.sweep_interval = Duration::from_millis(10);
 
     let clock = Arc::new(ManualClock(AtomicU64::new(1_700_000_000_000)));
-    // This level predates clock jump detection, so a jump doesn't delay sweeps.
+    // Run the node at an old level that doesn't detect clock jumps. Otherwise sweeps would be
+    // suspended whenever a test advances the clock.
     let level = Level::OF_LEVELS;
     let seams = Seams { clock: Arc::clone(&clock) as _, level, ..Seams::default() };
     let node = Node::start(config, seams).await.unwrap();
@@ -113,8 +114,9 @@ async fn node_with_rotated_token() -> (tempfile::TempDir, Node, Arc<ManualClock>
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_for_read_index_does_not_extend_grace() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
-    // The grace is one second. The token was presented half a second after the grace ended, and
-    // then waited for two seconds until this node had applied the read index.
+    // The grace is one second. The spent token was presented half a second after the grace ended.
+    // The request then waited for two seconds, until this node had applied the log up to the read
+    // index.
     let confirmed_at = rotated_at.plus(DurationMs(1_500));
     let sent = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
     clock.0.store(confirmed_at.plus(DurationMs(2_000)).0, Ordering::Release);
@@ -158,14 +160,16 @@ async fn token_that_may_be_late_only_because_of_a_stall_is_not_treated_as_reuse_
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     let present = async || node.propose(command(4, rotate()), Instant::now() + TEST_TIMEOUT).await;
 
-    // The node treats this jump of its uptime as a stall that began within the token's grace.
+    // Advance the clock by five seconds at once. The node concludes that its process was stalled,
+    // and that the stall began within the token's grace.
     clock.0.store(rotated_at.plus(DurationMs(5_000)).0, Ordering::Release);
     let Err(ProposeError::NotProposed { retry_after }) = present().await else {
         panic!("a request that may have arrived within the grace must be deferred");
     };
 
     tokio::time::sleep(retry_after).await;
-    // A second stall doesn't defer the request, because the grace ended before this stall began.
+    // Simulate a second stall of the node. The token's grace ended before this stall began, so the
+    // stall can't have made the token late, and the node reports reuse.
     clock.0.store(rotated_at.plus(DurationMs(10_000)).0, Ordering::Release);
     let reply = present().await.unwrap();
     assert!(matches!(&reply.outcome, Err(Refusal::Reused(reuse)) if reuse.revoked), "{reply:?}");
@@ -174,7 +178,7 @@ async fn token_that_may_be_late_only_because_of_a_stall_is_not_treated_as_reuse_
 
 /// Counts the rows that store replies for deduplication.
 fn cached_reply_count(node: &Node) -> usize {
-    // The keys of these rows begin with the byte 0x41.
+    // The storage keys of the rows with cached replies begin with the byte 0x41.
     let rows = node.view(|view, _| view.scan(&[0x41], &[0x42], 1_000));
     rows.unwrap().len()
 }

@@ -185,8 +185,8 @@ impl BackupDownload {
 
         let verified = match with_keys(passphrase.as_ref(), keys, |key| verify(&partial, key)) {
             Err(OfflineError::Encrypted { .. }) => None,
-            // None of `keys` fits, so they belong to a different node than the one that sent the
-            // backup.
+            // The node that sent the backup encrypted it with a key that is not in `keys`, so the
+            // backup can't be verified here.
             Err(error) if passphrase.is_none() && error.is_wrong_passphrase() => None,
             other => Some(other?),
         };

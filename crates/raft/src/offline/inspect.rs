@@ -60,7 +60,7 @@ pub enum InspectError {
     /// The state can't be read for a reason other than corruption, such as an I/O error.
     #[error("the state can't be read")]
     State(#[source] StateError),
-    /// The ownership markers of the log and the state can't be read.
+    /// The markers that record which node owns the log and the state can't be read.
     #[error(transparent)]
     Ownership(OwnershipError),
     /// The rows can't be read.
@@ -133,7 +133,7 @@ pub struct EntryInfo {
     pub index: u64,
     /// The term in which the entry was proposed.
     pub term: u64,
-    /// The leader of that term.
+    /// The node that was the leader when the entry was proposed.
     pub leader: NodeId,
     /// The size of the entry in the log, in bytes.
     pub bytes: usize,
@@ -160,7 +160,7 @@ pub enum EntryContent {
 pub struct CommandInfo {
     /// The command's id, operation, tenant and size.
     pub summary: CommandSummary,
-    /// Whether the node skips this command.
+    /// Whether the command is among those that the node is configured never to apply.
     pub is_skipped: bool,
     /// The target of the revocation as JSON, if the command is a revocation.
     pub revoked: Option<String>,
@@ -191,7 +191,7 @@ pub struct RowStats {
     pub all: RowCount,
     /// The tenants' names.
     pub tenants: BTreeSet<TenantId>,
-    /// Sum of the rows' digests, wrapping.
+    /// The sum of the digests of all rows, modulo 2^128.
     pub digest: u128,
     /// The number of rows that can't be decoded, and the error message for the first such row.
     pub damaged: Option<(u64, String)>,
@@ -202,7 +202,7 @@ pub struct RowStats {
 pub struct RowCount {
     /// Number of rows.
     pub rows: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the rows' keys and values, in bytes.
     pub bytes: u64,
 }
 
@@ -213,7 +213,7 @@ impl RowCount {
     }
 }
 
-/// Opened copies of a node's log and state.
+/// A stopped node's log and state, copied into a scratch directory and opened there for inspection.
 pub struct Inspection {
     stamp: Option<Stamp>,
     format: u32,
@@ -328,8 +328,9 @@ impl Inspection {
             // Count the damage that was repaired without any loss of data.
             self.repaired_count += usize::from(match finding {
                 Finding::RowsDamaged { .. } => true,
-                // The log was fsynced up to `index` before the damaged file was written. If the log
-                // still reaches that index, nothing is lost.
+                // The damaged file held the state up to log entry `index`, and the log was fsynced
+                // that far before the file was written. No data is lost if the log still extends to
+                // that entry.
                 Finding::RedoDamaged { index, .. } | Finding::BaseDamaged { index, .. } => {
                     last_log_index >= Some(*index)
                 }

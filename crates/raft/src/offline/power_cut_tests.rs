@@ -253,7 +253,8 @@ fn cut_power_at_every_disk_operation(keys: &OperatorKeys, losses: &[Loss]) {
             result.unwrap_err();
             target.crash(loss);
             let outcome = inspect_and_retry_restore(target, &source);
-            // A later power cut must never leave less progress than an earlier one.
+            // The later the power is cut, the further the restore must have progressed, or at least
+            // equally far.
             assert!(outcome >= last, "{outcome:?} after {calls} calls, {last:?} before");
             last = outcome;
             observed_states.insert(format!("{last:?}"));

@@ -108,7 +108,8 @@ pub fn recover(
             .map_err(OfflineError::File)?;
     let source = BackupInput { path, file, bytes, encrypted: false, key: None };
 
-    // Restore that backup. The tenants in `keep` are exempt from the cutoff.
+    // Restore the temporary backup. A restore revokes the logins of all tenants except those in
+    // `keep`.
     let all_tenants = || super::read_and_verify(&source).map(|verified| verified.survey.tenants);
     let restore = Restore {
         keep: if revoke_all { BTreeSet::new() } else { all_tenants()? },
@@ -129,9 +130,9 @@ pub fn recover(
     })
 }
 
-/// Removes from a row what a backup omits, but keeps the sealed successor of a family. A client
-/// that did not receive its new token before the cluster was lost may still retry, and only that
-/// client can decrypt the successor.
+/// Removes the data from a row that a backup would omit, except that a family keeps its sealed
+/// successor token. A client that did not receive its new token before the cluster was lost may
+/// still retry the refresh. Keeping the successor is safe, because only that client can decrypt it.
 fn strip_for_recovery(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     match inspect::kind_name(key) {
         "family" => Ok(Some(value.clone())),

@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 
 use crate::types::{Member, NodeId};
 
-/// The current address of each member, from the log or from the member itself.
+/// The current address of each member. An address comes from the membership in the Raft log, unless
+/// the member has announced a newer address.
 #[derive(Default)]
 pub(crate) struct Addresses(Mutex<BTreeMap<NodeId, KnownAddress>>);
 
@@ -28,8 +29,8 @@ impl Addresses {
         let mut previous = std::mem::take(&mut *known);
 
         for (node, member) in members {
-            // Keep an address that the member has reported, unless its address in the log has
-            // changed.
+            // If the member's address in the log has changed, use that new address. Otherwise keep
+            // the current address, which the member may have announced itself.
             let current = match previous.remove(node) {
                 Some(KnownAddress { in_log, current })
                     if in_log.as_ref().is_none_or(|address| address == member) =>
@@ -69,7 +70,7 @@ impl Addresses {
         self.0.lock().values().map(|known| known.current.peer_addr.clone()).collect()
     }
 
-    /// Members that have moved, but whose new addresses are not yet in the log.
+    /// Returns the members that have announced a new address which is not yet in the Raft log.
     pub(crate) fn uncommitted_moves(&self) -> BTreeMap<NodeId, Member> {
         let known = self.0.lock();
         let changed = known.iter().filter(|(_, address)| {

@@ -60,7 +60,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for subscribing to the leader's early commit notifications: see [`Peers::promises`].
 const PROMISE_SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The result of an RPC to a known member. The error contains the member's node id.
+/// The result of an RPC to a known member. On failure, the error contains that member's node id.
 type CallResult<T> = Result<T, CallError>;
 /// The result of an RPC to a peer address. The error contains the address, but no node id.
 type PeerResult<T> = Result<T, PeerCallError>;
@@ -102,7 +102,8 @@ impl Peers {
         }
     }
 
-    /// Sets the log to replicate, and the tracker of requests that wait for followers.
+    /// Sets the log that this node replicates, and `waiters`, which tracks the requests that are
+    /// waiting for followers to apply entries.
     pub(crate) fn with_log(self, log: LogStore, waiters: Arc<FollowerWaiters>) -> Self {
         Self { waiters, log: Some(log), ..self }
     }
@@ -229,9 +230,9 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 impl Peers {
     /// Requests a read index from the leader.
     ///
-    /// If the caller confirms the leader with a quorum itself, it passes the leadership that it
-    /// checks as `counted`. The leader skips its own quorum check if that leadership is still
-    /// current.
+    /// Normally the leader first confirms its leadership with a quorum. If this node obtains that
+    /// confirmation itself, it passes the leadership that it is confirming as `counted`. The leader
+    /// then skips its own check, provided that `counted` is still the current leadership.
     pub async fn read_index(
         &self,
         to: NodeId,
@@ -265,8 +266,8 @@ impl Peers {
         }
     }
 
-    /// Subscribes to the leader's commit promises: the ids of entries that are committed as soon as
-    /// this node has fsynced them. The stream ends at the first error.
+    /// Subscribes to the leader's *commit promises*. A promise is the id of a log entry that lacks
+    /// only this node's fsync to be committed. The stream ends at the first error.
     pub async fn promises(
         &self,
         to: NodeId,

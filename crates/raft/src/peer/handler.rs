@@ -45,9 +45,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// election. Fails if the node is stopping.
     fn persisted_vote(&self) -> Result<Option<Vote>, ReadIndexError>;
 
-    /// Returns the current leader's vote if this node must reject pre-votes on its behalf. This is
-    /// the case if the leader was considered down but is reachable again, because openraft itself
-    /// then no longer rejects them.
+    /// Returns the current leader's Raft vote if this node must itself reject other candidates'
+    /// pre-votes, and `None` otherwise.
+    ///
+    /// openraft normally rejects pre-votes while the leader is reachable. But it stops doing so
+    /// once this node has treated the leader as failed, even if the leader becomes reachable again.
     fn protected_vote(&self) -> Option<Vote> {
         None
     }
@@ -57,17 +59,20 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// the reply is [`ProposeError::NotProposed`].
     fn handle_forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>);
 
-    /// Waits for a read index that a quorum confirmed after this call began. Concurrent calls share
-    /// one quorum check. The check is skipped if `counted` identifies this node's current
-    /// leadership, which the caller then confirms with a quorum itself.
+    /// Returns a read index, once a quorum has confirmed this node's leadership after this call
+    /// began. Concurrent calls share one confirmation.
+    ///
+    /// A calling node that obtains the confirmation itself passes the leadership that it is
+    /// confirming as `counted`. If that is this node's current leadership, this node skips its own
+    /// confirmation.
     async fn read_index(
         &self,
         counted: Option<LeadershipId>,
         deadline: Instant,
     ) -> Result<ConfirmedIndex, ReadIndexError>;
 
-    /// Streams the ids of entries that commit as soon as member `to` has fsynced them. Ends when
-    /// this node loses leadership.
+    /// Streams the ids of the log entries that lack only the fsync of member `to` to be committed.
+    /// The stream ends when this node loses the leadership.
     fn promises(&self, to: NodeId) -> BoxStream<'static, LogId>;
 
     /// Serves a read that a lagging member relays, see [`crate::read::relay`]. Returns `None` if
@@ -77,8 +82,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Waits until this node has applied `position`. Returns `false` if the deadline passes first.
     async fn wait_applied(&self, position: Position, deadline: Instant) -> bool;
 
-    /// Returns whether the log has space for `bytes` of entries. If not, they are refused before
-    /// they reach openraft, which would block all calls while it waits for the disk.
+    /// Returns whether the log has space for entries with a total size of `bytes`. If not, the peer
+    /// server refuses the entries before they reach openraft, because openraft would block all
+    /// calls while it waits for disk space.
     fn has_log_space(&self, bytes: usize) -> bool;
 
     /// Handles a member's health report. Returns the cluster's time and the state digests that a
@@ -93,8 +99,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// This node's disk: base files are read and written through it.
     fn disk(&self) -> Arc<dyn jeton_storage::disk::Disk>;
 
-    /// Verifies a received base file before openraft learns of it: checksums, digest, position. The
-    /// error contains the reason; the file is then deleted and sent again.
+    /// Verifies the checksums, the digest and the position of a received base file, before the file
+    /// is passed to openraft. On failure, returns the reason. The peer server then deletes the
+    /// file, and the leader sends it again.
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String>;
 
     /// Waits until the log is fsynced up to `index`.
@@ -117,25 +124,28 @@ pub struct Introduction {
     pub identity: Identity,
     /// The random id that the member's data directory received when the node first used it.
     pub incarnation: Incarnation,
-    /// The boot ids recorded in the data directory, with the current boot last.
+    /// The random ids of the process starts that the data directory has recorded. The last id is
+    /// that of the running process.
     pub boot_ids: Vec<u64>,
     /// The member's addresses.
     pub member: Member,
 }
 
-/// The response to an introduction.
+/// A node's response to a member that has announced its identity and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IntroductionResponse {
-    /// Whether the caller was accepted.
+    /// Whether the responding node has accepted the calling node as the member that it claims to
+    /// be.
     pub result: IntroductionResult,
     /// Peer addresses of all members that the responding node knows.
     pub members: Vec<String>,
 }
 
-/// The result of an introduction.
+/// A node's decision about a caller that has announced itself as a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IntroductionResult {
-    /// The caller is accepted. Contains the introduction of the responding node.
+    /// The calling node is accepted as a member. Contains the identity and the address of the
+    /// responding node.
     Accepted(Introduction),
     /// The caller is no longer a member.
     Removed,
@@ -162,16 +172,17 @@ pub struct ClusterView {
     pub members: Vec<(NodeId, Member)>,
     /// The leader.
     pub leader: Option<NodeId>,
-    /// The start of the cluster's positions, by which the ages of two clusters are compared: see
-    /// [`crate::health::other_clusters`]. `None` if the node runs an older release or is still
-    /// starting.
+    /// The offset from which the cluster counts its positions. It helps to decide which of two
+    /// clusters is older: see [`crate::health::other_clusters`]. `None` if the node runs an older
+    /// release or is still starting.
     pub begins_at: Option<u64>,
-    /// Whether the node has tenants and is serving, which implies a quorum.
+    /// Whether the node's cluster has at least one tenant and the node is serving calls. A node can
+    /// serve only while its cluster has a quorum.
     pub serves: bool,
     /// Whether the cluster has a family, a session, a record or a Redis key.
     pub has_logins: bool,
-    /// The older cluster of which this node's cluster has turned out to be a duplicate. If set, the
-    /// node refuses all calls.
+    /// Set if this node's cluster was formed by accident while an older cluster already existed.
+    /// Contains the older cluster's id. The node then refuses all calls.
     pub yielded_to: Option<ClusterId>,
 }
 
@@ -214,15 +225,17 @@ pub struct HealthReport {
     pub incarnation: Option<Incarnation>,
     /// The names in the TLS certificate that the member presented, if it presented one.
     pub certificate: Option<Names>,
-    /// The member's release. Empty from older releases.
+    /// The version of Jeton that the member runs. Empty if that release is too old to report it.
     pub release: String,
     /// Problems that only the member itself can detect.
     pub troubles: Vec<Trouble>,
     /// The member's status for operators: see [`crate::RelayHandler::report`].
     pub report: Bytes,
-    /// How well the member is suited to lead. `None` from an older release.
+    /// The data that determines how well the member is suited to lead. `None` if the member's
+    /// release is too old to report it.
     pub candidacy: Option<Candidacy>,
-    /// The term whose leader was chosen by an operator, or 0 if the member knows of no such choice.
+    /// The Raft term in which the leader is a node that an operator has chosen by a leadership
+    /// transfer. It is 0 if the member knows of no such transfer.
     pub chosen_term: u64,
     /// Whether the member wants to write a large base file, or is writing one.
     pub wants_base_turn: bool,
@@ -231,16 +244,19 @@ pub struct HealthReport {
 /// The leader's response to a health report.
 #[derive(Debug, Clone)]
 pub struct ReportResponse {
-    /// Median of the voters' clocks, if a majority has reported lately.
+    /// The median of the voters' wall clocks. `None` unless a majority of the voters has reported
+    /// its clock recently.
     pub median: Option<UnixMs>,
-    /// The cluster's time. `None` if the leader may still correct its clock, or runs an older
-    /// release.
+    /// The current time on the cluster's clock. `None` if the leader is not yet certain of that
+    /// time and may still correct it, or if the leader's release is too old to send it.
     pub clock: Option<UnixMs>,
     /// Digests that a majority of voters agree on, oldest first, at most 16.
     pub agreed: Vec<(Position, StateDigest)>,
-    /// The address at which the leader reaches the member. `None` from an older release.
+    /// The peer address that the leader has on record for the reporting member. `None` if the
+    /// leader's release is too old to send it.
     pub known_address: Option<String>,
-    /// Information about all members. `None` from an older release.
+    /// The health of all members, as the leader knows it. `None` if the leader's release is too old
+    /// to send it.
     pub cluster: Option<ClusterHealth>,
     /// Whether another member is writing a large base file.
     pub base_turn_taken: bool,

@@ -48,7 +48,8 @@ pub struct Offer {
     pub caller: String,
     /// The receiver's peer address.
     pub address: String,
-    /// The boot id that the receiver has reported. It refuses the offer if it has restarted since.
+    /// The random id of the receiving node's current process, as that node has reported it. If the
+    /// node has restarted since, its id differs, and it refuses the offer.
     pub boot_id: u64,
 }
 
@@ -79,10 +80,11 @@ pub enum OfferRefused {
     /// The offer was addressed to a different peer address.
     #[error("the offer was meant for {meant}, this node is {own}: check the advertised addresses")]
     OtherAddress { meant: String, own: String },
-    /// The node has restarted since the sender queried its boot id.
+    /// The offer was made for an earlier process of this node: the node has restarted since the
+    /// sender last queried it.
     #[error("this node was restarted meanwhile: repeat the offer")]
     Restarted,
-    /// The node has only just started.
+    /// The node has only just started, and doesn't know its bootstrap flags yet.
     #[error("this node is still starting: repeat the offer")]
     Starting,
     /// The node is already a member of the offering cluster.
@@ -97,7 +99,8 @@ pub enum OfferRefused {
     /// The node's bootstrap flags list different initial members than the offer.
     #[error("it was started to form a cluster of {own:?}, not of {offered:?}: use the same flags")]
     OtherFlags { own: Vec<String>, offered: Vec<String> },
-    /// The sender is not the first of the initial members, which alone may form the cluster.
+    /// The sender may not form the cluster, because its address doesn't sort first among the
+    /// initial members.
     #[error("{0} can't form this cluster: only the first address of the list may")]
     NotInitiator(String),
     /// The offer's list of initial members is not sorted, or doesn't contain the sender.
@@ -141,8 +144,8 @@ pub struct JoinHandler {
     /// The number and the addresses of the initial members, or `None` until the bootstrap flags are
     /// known.
     ///
-    /// A count of 0 means that the node waits for an operator to add or initialize it. It then also
-    /// accepts a bootstrap offer from any node that an operator has initialized.
+    /// A number of 0 means that this node waits for `cluster add` or `cluster init`. It then also
+    /// accepts an offer to form a cluster from any node that has received a `cluster init` request.
     expected_members: Mutex<Option<(usize, Vec<String>)>>,
     foreign_cluster: Mutex<Option<(ClusterId, String)>>,
     view_source: Mutex<Option<ViewSource>>,
@@ -153,7 +156,8 @@ impl JoinHandler {
     /// Creates a handler. `formed` means that the node has a log or a vote. `boot_id` must be
     /// random.
     pub fn new(dir: Arc<DataDir>, member: Member, formed: bool, boot_id: u64) -> Self {
-        // An unreadable directory is already reported when it is opened.
+        // Ignore a read error here, because opening the data directory already reports an
+        // unreadable directory.
         let wants_vote = dir.wants_vote().unwrap_or(false);
         let stamp = dir.current_stamp().map(|s| Identity { cluster: s.cluster, node: s.node });
         Self {
@@ -195,7 +199,7 @@ impl JoinHandler {
     pub async fn wait_for_identity(&self) -> Identity {
         let mut receiver = self.stored_identity.subscribe();
         let identity = receiver.wait_for(Option::is_some).await.ok().and_then(|identity| *identity);
-        // The sender exists as long as `self`.
+        // The wait can't fail, because `self` owns the sender of the watch channel.
         identity.unwrap_or_else(|| unreachable!("the wait ends only once the identity is set"))
     }
 
@@ -210,7 +214,8 @@ impl JoinHandler {
         self.formed.store(true, Ordering::Release);
     }
 
-    /// Sets the source of the cluster view for probe responses, once the node is running.
+    /// Sets the callback that returns the cluster's members and leader for responses to the `Probe`
+    /// RPC. Called once the node is running.
     pub(crate) fn set_view_source(&self, view_source: ViewSource) {
         *self.view_source.lock() = Some(view_source);
     }
@@ -220,13 +225,14 @@ impl JoinHandler {
         *self.expected_members.lock() = Some((count, first_members));
     }
 
-    /// Reads the stored plan for a new cluster, if an operator has ordered this node to form one
-    /// and the node has its identity from that plan.
+    /// Reads the cluster id and the member list that a `cluster init` on this node has saved.
+    /// Returns `None` if nothing was saved, or if the saved cluster id is not this node's cluster
+    /// id.
     pub(crate) async fn read_plan(self: Arc<Self>) -> io::Result<Option<InitPlan>> {
         worker::run("plan", move || InitPlan::read(&self.dir)).await?
     }
 
-    /// Durably stores the plan of the cluster that this node is about to form.
+    /// Durably stores the id and the member list of the cluster that this node is about to form.
     pub(crate) async fn save_plan(self: Arc<Self>, plan: InitPlan) -> io::Result<()> {
         worker::run("plan", move || plan.write(&self.dir)).await?
     }
@@ -250,8 +256,9 @@ impl JoinHandler {
         self.foreign_cluster.lock().as_ref().map(|(cluster, _)| *cluster)
     }
 
-    /// Builds the response to the `Probe` RPC. The cluster is reported as formed once a leader has
-    /// sent this node a list of members, even if the node has only just received its identity.
+    /// Builds the response to the `Probe` RPC, which asks this node for its ids and its cluster.
+    /// The response reports the cluster as formed as soon as a leader has sent this node a member
+    /// list, even if this node has only just joined.
     pub(crate) fn probe_response(&self) -> ProbeResponse {
         let view_source = self.view_source.lock().clone();
         let view = view_source.map(|view_source| view_source()).unwrap_or_default();
@@ -279,8 +286,8 @@ impl JoinHandler {
         let _guard = self.offer_lock.lock();
         self.check_receiver(offer)?;
 
-        // A node that already has an identity accepts only a retry of the same offer, and only
-        // until its cluster is formed.
+        // A node that already has a cluster id and a node id accepts only a repeated offer of those
+        // same ids, and only until its cluster is formed.
         match self.identity() {
             Some(existing) if existing == offer.identity && !self.probe_response().formed => {
                 return self.record_voter_intent(offer).map_err(OfferRefused::Stamp);
@@ -296,8 +303,8 @@ impl JoinHandler {
             self.check_bootstrap(offer, expected)?;
         }
 
-        // Record first whether the node should become a voter, because it starts running as soon as
-        // its identity is stored.
+        // Store whether this node should become a voter before storing its cluster id and node id,
+        // because the node starts running as soon as those ids are stored.
         self.record_voter_intent(offer)
             .and_then(|()| self.store_identity(offer.identity))
             .map_err(OfferRefused::Stamp)
@@ -341,8 +348,8 @@ impl JoinHandler {
             }
         }
 
-        // Without bootstrap flags, any listed node may form the cluster, because an operator
-        // chooses it.
+        // The sender only has to be among the initial members, and need not be the first. Without
+        // bootstrap flags, the operator chooses which of them forms the cluster.
         if !expected.is_sorted_by(|a, b| a < b) || !expected.contains(&offer.caller) {
             return Err(OfferRefused::NotListed(offer.caller.clone()));
         }
@@ -359,9 +366,9 @@ impl JoinHandler {
         Ok(())
     }
 
-    /// Stores `identity` in the data directory of this node, which initiates a new cluster. Does
-    /// nothing if the node has accepted another node's offer meanwhile. Returns the identity that
-    /// the node now has.
+    /// Stores `identity` in this node's data directory, when this node forms a new cluster. Stores
+    /// nothing if this node has meanwhile accepted a cluster id and a node id from another node.
+    /// Returns the identity that the directory now contains.
     pub(crate) async fn stamp_initiator(
         self: Arc<Self>,
         identity: Identity,

@@ -39,7 +39,8 @@ pub(crate) struct MemberNames {
     stored_names: RwLock<StoredNames>,
     /// The names in the certificates that members have presented while this node was the leader.
     presented_names: Mutex<BTreeMap<NodeId, Names>>,
-    /// The members for which a warning was logged because all names in their certificate are taken.
+    /// The members whose certificate contains only names that belong to other members, and about
+    /// which a warning has already been logged.
     warned_members: Mutex<BTreeSet<NodeId>>,
     addresses: OnceLock<Arc<Addresses>>,
 }
@@ -69,7 +70,7 @@ impl MemberNames {
 
     /// Sets the members' addresses.
     pub(crate) fn set_addresses(&self, addresses: Arc<Addresses>) {
-        // Called only once, at the start.
+        // `set` fails only on a second call, and this method is called only once, at startup.
         let _ = self.addresses.set(addresses);
     }
 
@@ -109,7 +110,8 @@ impl MemberNames {
         self.port.as_ref().map(|port| port.certificate().names)
     }
 
-    /// Checks that this node's certificate contains its stored name.
+    /// Checks that this node's TLS certificate contains the name that the cluster has stored for
+    /// this node.
     pub(crate) fn check_own_name(&self) -> Result<(), String> {
         self.port.as_ref().map_or(Ok(()), |port| port.check_name().map_err(|why| why.to_string()))
     }
@@ -128,8 +130,9 @@ impl MemberNames {
         *self.stored_names.write() = stored;
     }
 
-    /// Returns the commands that assign names to members whose certificate lacks their stored name.
-    /// A removed member's name may be reassigned.
+    /// Returns the commands that store a certificate name for each member that needs one. A member
+    /// needs a name if it has none yet, or if TLS is optional and its certificate no longer
+    /// contains the stored name. A removed member's name may be reassigned.
     pub(crate) fn pending_assignments(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
         let all_names = self.stored_names.read().clone();
         let presented = self.presented_names.lock();
@@ -141,7 +144,8 @@ impl MemberNames {
         for (node, member) in members {
             let Some(names) = presented.get(node) else { continue };
 
-            // A stored name is replaced only if the certificate lacks it and TLS is not required.
+            // Keep a member's stored name if its certificate contains that name. If the certificate
+            // doesn't, the name may be replaced only while TLS is optional.
             let has_stored_name = stored.get(node).map(|name| names.covers(name));
             if has_stored_name == Some(true)
                 || (has_stored_name == Some(false) && self.is_required())
@@ -157,7 +161,7 @@ impl MemberNames {
                 continue;
             };
 
-            // If the name belonged to a removed member, release it first.
+            // If the name is still assigned to a removed member, delete that assignment first.
             let former_owners = removed_names.iter().filter(|(_, taken)| **taken == name);
             commands.extend(
                 former_owners.map(|(member, _)| NameMember { member: *member, name: None }),
@@ -210,10 +214,11 @@ fn check_identity(
         };
     }
 
-    // The node has no stored name yet. If it is a member, its certificate needs a name that no
-    // other member has. The certificate may cover a removed member's name only if it also covers
-    // the node's host, which shows that the node replaces that member. If the node is not a known
-    // member, its certificate must not cover any stored name.
+    // The cluster has stored no certificate name for this node yet. The rules are then:
+    // - A member's certificate must contain a name that no other member has.
+    // - A member's certificate may match a removed member's name only if it also matches the
+    //   member's own host. That shows that the member replaces the removed one.
+    // - The certificate of a node that is not a known member must not match any stored name.
     let (members, removed): (Vec<_>, Vec<_>) =
         stored.iter().partition(|(id, _)| find_member(**id).is_some());
     let covers = |taken: &[(&NodeId, &Arc<str>)]| taken.iter().any(|(_, name)| names.covers(name));
@@ -224,8 +229,9 @@ fn check_identity(
             names.all().any(|name| !taken(name))
                 && (!covers(&removed) || names.covers(host(&member)))
         }
-        // Wildcards are an exception: a node that is catching up may not know its leader yet. If
-        // all members share a wildcard certificate, its holder can act as any of them anyway.
+        // Accept an unknown node whose certificate matches a member's name only through a wildcard.
+        // The unknown node may be a leader that was added while this node was lagging. This adds no
+        // risk: the holder of a shared wildcard certificate can act as any member anyway.
         None if members.iter().any(|(_, name)| names.covers(name) && !names.has(name)) => true,
         None => !covers(&members) && !covers(&removed),
     };
@@ -243,7 +249,8 @@ fn check_identity(
 
 impl PeerVerifier for MemberNames {
     fn admit(&self, member: Option<NodeId>, names: &Names) -> Result<(), String> {
-        // If no specific member was dialed, the node identifies itself later.
+        // If the connection was not opened to a specific member, there is no name to check yet. The
+        // called node identifies itself later.
         member.map_or(Ok(()), |member| self.check_names(member, names))
     }
 }
@@ -286,7 +293,7 @@ mod tests {
         let first = assignments(&registry, &members);
         assert_eq!(first, [(1, name("a.example")), (2, name("b.example")), (3, name("c.example"))]);
 
-        // Node 9 was removed, and node 2 now presents its name.
+        // Node 9 was removed, and node 2 now presents a certificate with the name that node 9 had.
         *registry.stored_names.write() =
             StoredNames::from([(1, "a.example".into()), (9, "b.example".into())]);
         let second = assignments(&registry, &members);

@@ -181,9 +181,9 @@ fn tls_handshake<T>(request: &Request<T>) -> Option<&Handshake> {
     request.extensions().get::<ConnectionInfo>().map(|connection| &*connection.handshake)
 }
 
-/// Exempts the connection of an accepted call from the limits for unidentified callers, so that it
-/// stays open. Unless certificates are required, any caller may act as a node, so no stronger check
-/// is possible.
+/// Exempts the connection of `request` from the limits for unidentified callers, so that the
+/// connection stays open. Call this once the request has been accepted. Acceptance is the strongest
+/// available check: unless certificates are required, any caller can claim to be a node.
 fn end_probation<T>(request: &Request<T>) {
     let connection = request.extensions().get::<ConnectionInfo>();
     if let Some(probation) = connection.and_then(|connection| connection.probation.as_ref()) {

@@ -61,7 +61,8 @@ async fn single_node_needs_no_join_list() {
     assert_eq!(read_stamp(&disk), Some(formed.identity), "the identity must be stored on disk");
 }
 
-/// In step 1 of the bootstrap, no node writes an identity until all initial members respond.
+/// No node writes a cluster id and a node id to its disk until all initial members have responded,
+/// which is step 1 of the bootstrap.
 #[tokio::test]
 async fn no_identity_is_stored_until_all_initial_members_respond() {
     let addresses = free_addresses(3).await;
@@ -93,7 +94,8 @@ async fn no_identity_is_stored_until_all_initial_members_respond() {
     }
 }
 
-/// The initiator crashes after one, two or all three nodes have stored their identity.
+/// The node that forms the cluster crashes after one, two or all three nodes have stored their
+/// cluster id and node id.
 #[tokio::test]
 async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
     for accepted in 1..=3 {
@@ -124,7 +126,8 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
     }
 }
 
-/// After Raft has been initialised, the initiator sends no more offers when it restarts.
+/// Once Raft has been initialised, the node that formed the cluster doesn't offer membership to the
+/// other nodes again when it restarts.
 #[tokio::test]
 async fn initiator_of_a_formed_cluster_restarts_as_an_ordinary_member() {
     let addresses = free_addresses(3).await;
@@ -150,8 +153,9 @@ async fn node_that_lost_its_disk_during_bootstrap_gets_its_identity_again() {
     assert_eq!(expect_formed(first_task).await.identity, Identity { cluster, node: 1 });
 }
 
-/// An initiator with an empty disk generates a new cluster id. Nodes that have stored the old id
-/// refuse the offer, and the error tells the operator what to do.
+/// The node that forms the cluster restarts with an empty disk, and so generates a new cluster id.
+/// Nodes that have stored the old id refuse the new one, with an error that contains advice for the
+/// operator.
 #[tokio::test]
 async fn initiator_that_lost_its_disk_is_refused_by_nodes_with_the_old_cluster_id() {
     let addresses = free_addresses(2).await;
@@ -166,8 +170,8 @@ async fn initiator_that_lost_its_disk_is_refused_by_nodes_with_the_old_cluster_i
     assert_eq!(expect_formed(second_task).await.identity, before);
 }
 
-/// Nodes `a` and `b` have different `--join` lists, and each sorts first in its own. So both try to
-/// form a cluster.
+/// Nodes `a` and `b` have different `--join` lists, and each node's address sorts first in that
+/// node's own list. So both nodes try to form a cluster.
 #[tokio::test]
 async fn overlapping_bootstraps_form_at_most_one_cluster() {
     let addresses = free_addresses(3).await;
@@ -238,8 +242,8 @@ async fn inconsistent_flags_are_refused_before_an_identity_is_stored() {
     assert_eq!(node.join_handler.identity(), None);
 }
 
-/// The initiator has lost its log while its cluster is running. It must not initialise Raft a
-/// second time.
+/// The node that formed the cluster has lost its log while the cluster is running. That node must
+/// not initialise Raft a second time.
 #[tokio::test]
 async fn an_initiator_whose_log_is_lost_does_not_form_its_cluster_again() {
     let addresses = free_addresses(2).await;
@@ -273,8 +277,8 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
             disks[crashing].stop_after(calls);
             let first_task = first.spawn_bootstrap(flags(&addresses));
             let second_task = second.spawn_bootstrap(flags(&addresses));
-            // The initiator always finishes: it succeeds, is refused, or fails to write its
-            // identity.
+            // The bootstrap of the node that forms the cluster always returns: it succeeds, the
+            // other node refuses its offer, or it fails to write its ids to disk.
             let outcome = timeout(TEST_TIMEOUT, first_task).await.unwrap().unwrap();
 
             first.crash(None).await;
@@ -309,8 +313,9 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
     }
 }
 
-/// A node opens its peer port before its join handler knows the bootstrap flags. The initiator must
-/// retry an offer that arrives in between.
+/// A starting node opens its peer port shortly before its join handler knows the bootstrap flags.
+/// If an offer of membership arrives in that interval, the node that forms the cluster must send
+/// the offer again.
 #[tokio::test]
 async fn offer_is_retried_while_the_receiver_is_starting() {
     let addresses = free_addresses(2).await;

@@ -147,7 +147,8 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
         disks.iter().for_each(|disk| disk.crash(Loss::Unsynced));
         let identity_at_crash = read_stamp(&disks[0]);
 
-        // Restart. A node that has stored its identity resumes; otherwise it needs a new request.
+        // Restart the node. If it stored its cluster id and node id before the crash, it resumes
+        // forming the cluster. Otherwise it needs a new init request.
         let (first, progress, first_task) = start_waiting_node(&addresses[0], &disks[0]).await;
         let (second, _, second_task) = start_waiting_node(&addresses[1], &disks[1]).await;
         let call = match identity_at_crash {

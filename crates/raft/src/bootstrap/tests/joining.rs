@@ -58,8 +58,8 @@ async fn empty_disk_at_a_member_address_is_refused_with_advice() {
     }
 }
 
-/// The node with the first address of the list was replaced. It must wait, and not form a second
-/// cluster.
+/// The node whose address sorts first in `--join`, and which would therefore form a cluster, was
+/// replaced by a new node. The new node must wait to be added, and must not form a second cluster.
 #[tokio::test]
 async fn new_node_waits_to_be_added_to_an_existing_cluster() {
     let addresses = free_addresses(3).await;
@@ -153,8 +153,8 @@ fn bootstrap_offer(addresses: &[String], node: NodeId, boot_id: u64) -> Offer {
     }
 }
 
-/// An offer was in flight while its receiver restarted with an empty disk. The receiver must not
-/// store the offered identity.
+/// A node restarts with an empty disk while an offer of cluster membership is on its way to it. The
+/// node must not store the offered cluster id and node id.
 #[tokio::test]
 async fn offer_with_a_stale_boot_id_is_refused() {
     let addresses = free_addresses(2).await;

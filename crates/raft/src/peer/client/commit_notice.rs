@@ -20,31 +20,36 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::peer::pb;
 use crate::store::follower_waiters::{APPEND_DELAY, FollowerWaiters};
 
-/// The delayed commit notice of one replication stream.
+/// Holds back a commit notice (an append without entries, which only announces the commit index) on
+/// one replication stream, in case an append with entries follows soon.
 #[derive(Default)]
 pub(crate) struct DelayedNotice {
     append: Option<pb::AppendRequest>,
-    /// Fires when the notice must be sent. The timer keeps running if the notice is taken earlier.
+    /// Fires when the delayed append must be sent. The timer is not cancelled if the append is sent
+    /// or dropped earlier.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl DelayedNotice {
-    /// Delays a notice, and replaces any pending notice.
+    /// Holds back `append`, which has no entries and only announces the commit index. Replaces any
+    /// such append that is already being held back.
     pub(crate) fn delay(&mut self, append: pb::AppendRequest) {
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(APPEND_DELAY)));
-        // A notice that replaces a pending notice keeps the original deadline.
+        // Start the timer only if no commit notice was pending. Replacing a pending notice must not
+        // postpone its sending.
         if self.append.replace(append).is_none() {
             timer.as_mut().reset(Instant::now() + APPEND_DELAY);
         }
     }
 
-    /// Removes and returns the pending notice, even if its delay has not elapsed.
+    /// Removes and returns the delayed append that announces the commit index, even if its delay
+    /// has not elapsed.
     pub(crate) fn take(&mut self) -> Option<pb::AppendRequest> {
         self.append.take()
     }
 
-    /// Removes and returns the pending notice if its delay has elapsed, or if a request is waiting
-    /// for followers.
+    /// Removes and returns the pending commit notice (an append without entries) if it must be sent
+    /// now: either its delay has elapsed, or a request is waiting for followers to apply entries.
     pub(crate) fn take_if_due(
         &mut self,
         waiters: &FollowerWaiters,
@@ -87,7 +92,8 @@ mod tests {
         wait_until_sent(&mut notice, &waiters).await;
         assert!(start.elapsed() >= APPEND_DELAY);
 
-        // A request starts to wait for followers during the delay, so the notice is sent at once.
+        // During the delay, a request begins to wait for followers to apply entries. So the commit
+        // index is announced at once.
         notice.delay(pb::AppendRequest::default());
         let start = Instant::now();
         let other = Arc::clone(&waiters);
@@ -95,8 +101,8 @@ mod tests {
         wait_until_sent(&mut notice, &waiters).await;
         assert_eq!(start.elapsed(), Duration::ZERO);
 
-        // The next notice is not delayed either, because it may cover the entry that the request
-        // waits for.
+        // The next announcement of the commit index is not delayed either, because it may announce
+        // the entry that the request is waiting for.
         notice.delay(pb::AppendRequest::default());
         wait_until_sent(&mut notice, &waiters).await;
         assert_eq!(start.elapsed(), Duration::ZERO);

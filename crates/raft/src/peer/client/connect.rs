@@ -25,8 +25,8 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection is considered broken if a ping gets no response within this time.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The kinds of traffic with separate connections, so that a large transfer never delays a
-/// heartbeat.
+/// A category of traffic between nodes. Each category has its own connection to a peer, so that a
+/// large transfer never delays a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     /// Carries log replication, forwarded commands and read index requests.
@@ -126,8 +126,9 @@ impl Connections {
         Self { connector, channels: Mutex::new(BTreeMap::new()) }
     }
 
-    /// Returns the cached channel to `address` on `lane`, or creates it. If `member` is `None`, any
-    /// node may respond.
+    /// Returns the cached channel to `address` for the traffic category `lane`, or creates the
+    /// channel. `member` is the node id that is expected at that address, or `None` to accept any
+    /// node.
     pub(crate) fn channel(
         &self,
         address: &str,
@@ -146,9 +147,9 @@ impl Connections {
         Ok(channel)
     }
 
-    /// Drops an unresponsive connection, so that the next call reconnects: after an outage, TCP
-    /// stays silent long after the network has recovered. Keeps a connection that is younger than
-    /// the connect timeout.
+    /// Drops an unresponsive connection, so that the next call reconnects. After a network outage,
+    /// an old TCP connection may deliver nothing long after the network has recovered. A connection
+    /// that is younger than the connect timeout is kept, because it may still be connecting.
     pub(crate) fn drop_unresponsive(&self, address: &str, member: NodeId, lane: Lane) {
         let key = (address.to_owned(), Some(member), lane);
         let mut channels = self.channels.lock();
@@ -158,7 +159,8 @@ impl Connections {
         }
     }
 
-    /// Drops the connections to a peer that was removed or moved.
+    /// Drops all connections to `address`. Used when the peer was removed from the cluster or has a
+    /// new address.
     pub(crate) fn drop_connections(&self, address: &str) {
         self.channels.lock().retain(|(cached_address, ..), _| cached_address != address);
     }

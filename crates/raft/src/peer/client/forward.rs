@@ -85,7 +85,8 @@ impl ForwardLink {
             permit = self.requests.reserve() => permit.map_err(|_| LinkBroken)?,
         };
 
-        // Check again under the lock, so that the gate can't close before the commands are queued.
+        // Check again whether the stream is closed, this time under the lock. The lock prevents the
+        // stream from being closed between this check and the queueing of the commands.
         let _guard = self.gate.has_sent.lock();
         if *self.gate.closed.borrow() {
             return Err(LinkBroken);
@@ -95,8 +96,9 @@ impl ForwardLink {
     }
 }
 
-/// Tracks whether any command may have been sent to the leader. Once the gate is closed, no further
-/// message reaches the transport.
+/// Guards the point at which forwarded commands are passed to the transport. It records whether any
+/// command has passed, and so may have reached the leader. Once the gate is closed, no further
+/// command passes.
 struct SendGate {
     /// Whether any message has reached the transport. The lock serializes sending and closing.
     has_sent: Mutex<bool>,
@@ -104,7 +106,8 @@ struct SendGate {
 }
 
 impl SendGate {
-    /// Closes the gate permanently. Returns whether any message has reached the transport.
+    /// Permanently stops messages from being passed to the transport. Returns whether any message
+    /// was passed to it before.
     fn close(&self) -> bool {
         let has_sent = self.has_sent.lock();
         self.closed.send_replace(true);
@@ -112,7 +115,8 @@ impl SendGate {
     }
 }
 
-/// The request stream that the transport polls. It yields queued commands until the gate is closed.
+/// The stream of forwarded commands that the transport polls. It yields the queued commands until
+/// its [`SendGate`] is closed.
 struct OutgoingMessages {
     queue: mpsc::Receiver<QueuedCommands>,
     gate: Arc<SendGate>,
@@ -174,8 +178,8 @@ async fn run_stream(
         let message = message.map_err(|status| PeerCallError::from_status(address, &status))?;
         let Some(message) = message else { return Ok(()) };
 
-        // The leader reports where commands are in its log, so that this node can compute their
-        // replies itself.
+        // The leader reports where each forwarded command is in its log. This node can then compute
+        // the command's reply itself when it applies that entry.
         for pb::ForwardedPlace { tag, entry, place } in message.places {
             let entry = entry
                 .ok_or_else(|| PeerCallError::malformed(address, "a log location has no log id"))?;
@@ -225,8 +229,9 @@ mod tests {
 
     use super::*;
 
-    /// A command's age must include the time that it was queued because the leader didn't read.
-    /// Otherwise its token would be evaluated as if it had been presented later than it was.
+    /// A forwarded command's age must include the time that the command spent in the send queue
+    /// while the leader was not reading. Otherwise the leader would compute too late a time for the
+    /// presentation of the command's token.
     #[tokio::test]
     async fn queueing_time_is_added_to_command_age() {
         let (requests, queue) = mpsc::channel(1);

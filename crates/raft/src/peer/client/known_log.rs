@@ -19,11 +19,12 @@ use crate::peer::convert::append_to_pb;
 use crate::store::log_store::LogStore;
 use crate::types::{AppendRequest, LogId, NodeId, Vote};
 
-/// Number of entries that the leader looks for in a follower's log in parallel. They lie 1, 2, 4, …
-/// entries before the leader's last entry.
+/// The number of its recent entries that a new leader looks for in a follower's log, with parallel
+/// requests. These entries are at distances of 1, 2, 4, … from the leader's last entry.
 const PROBE_COUNT: u32 = 11;
 
-/// The log prefix that a follower has confirmed as durable to the leader of `vote`.
+/// The part of the leader's log that a follower has confirmed to have on disk. The confirmation is
+/// valid only for the leader that `vote` elected.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConfirmedLogPrefix {
     vote: Vote,

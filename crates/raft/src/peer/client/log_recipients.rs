@@ -21,14 +21,16 @@ use crate::types::{NodeId, StoredMembership};
 /// The nodes that the log may be sent to: those whose addition is committed.
 #[derive(Default)]
 pub(crate) struct LogRecipients {
-    /// `None` until the members are known.
+    /// The ids of the nodes to which the log may be sent, or `None` until the cluster's members are
+    /// known.
     nodes: watch::Sender<Option<BTreeSet<NodeId>>>,
 }
 
 impl LogRecipients {
     /// Updates the recipients from the memberships. `newest` may not be committed yet.
     pub(crate) fn update(&self, newest: &StoredMembership, committed: &StoredMembership) {
-        // Even voters of an uncommitted membership qualify: each was either a learner before, or is
+        // The log may be sent to every voter of the newest membership, even if that membership is
+        // not committed yet. Each voter already belongs to the cluster, as a former learner or as
         // an initial member.
         let nodes = newest.voter_ids().chain(committed.nodes().map(|(node, _)| *node)).collect();
         self.nodes.send_if_modified(|known| {

@@ -34,11 +34,12 @@ use crate::types::{
     VoteRequest, VoteResponse,
 };
 
-/// Timeout for opening a pipeline, which may need a new connection. openraft's per-request timeout
-/// is too short for that.
+/// Timeout for opening the stream of append requests to a peer. Opening it may need a new
+/// connection, which takes longer than openraft's per-request timeout allows.
 const PIPELINE_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// If opening an append pipeline takes this many RPC timeouts, the connection is replaced. Further
-/// attempts get the full [`PIPELINE_OPEN_TIMEOUT`].
+/// The first attempt to open an append stream times out after the RPC timeout multiplied by this
+/// factor, and the connection is then replaced. Attempts on the new connection may take the full
+/// [`PIPELINE_OPEN_TIMEOUT`].
 const RECONNECT_TIMEOUT_FACTOR: u32 = 3;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -81,7 +82,8 @@ impl PeerNetwork {
         self.peers.address(self.target, &self.address_in_log)
     }
 
-    /// Awaits a heartbeat or vote response, and reconnects if the peer is unreachable.
+    /// Awaits the response to a heartbeat or to a vote request. If the peer is unreachable, makes
+    /// the next request open a new connection.
     async fn await_response<T>(
         &self,
         address: &str,
@@ -125,7 +127,8 @@ impl PeerNetwork {
     async fn is_replicated(&mut self, first: &AppendRequest, timeout: Duration) -> bool {
         if self.known_log.is_none()
             && let Some(log) = &self.peers.log
-            // Only openraft's binary search starts this far back in the log.
+            // Query the peer only if the request ends before the leader's last entry. Such a
+            // request shows that openraft is searching for the last entry that both logs share.
             && log.id_before_last(1).is_some_and(|recent| last_log_id(first) <= Some(recent))
         {
             let address = self.address();
@@ -153,14 +156,15 @@ impl PeerNetwork {
         let mut client = self.peers.raft_client(self.target, address, self.lane)?;
 
         let (mut requests, body) = mpsc::channel(PIPELINE_QUEUE_CAPACITY);
-        // Sending the first request with the call saves a round trip. A new channel is never full.
+        // Send the first request together with the call that opens the stream, which saves a round
+        // trip. Queueing the request can't fail, because the new channel is empty.
         let first = append_to_pb(first);
         check_size(address, &first)?;
         let _ = requests.try_send(first);
         let call = client.append(self.peers.request_to(body, self.target));
 
-        // An old connection may be dead, so give up on it early. A new connection needs time for
-        // its handshake.
+        // An existing connection may have broken unnoticed, so use a short timeout for it. After a
+        // reconnect, use the full timeout, because the new connection needs time for its handshake.
         let timeout = if self.has_reconnected {
             PIPELINE_OPEN_TIMEOUT
         } else {
@@ -173,7 +177,8 @@ impl PeerNetwork {
             self.peers.reconnect(self.target, address, self.lane);
         }
         if responses.is_err() {
-            // If no matching entry is known, query the peer's log again once the peer is reachable.
+            // If the earlier query of the peer's log found no entry in common, discard its result,
+            // so that the query is repeated once the peer is reachable.
             self.known_log = self.known_log.filter(ConfirmedLogPrefix::has_match);
         }
 

@@ -107,13 +107,15 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                     continue;
                 }
                 Poll::Ready(Some(request)) => {
-                    // This append carries the commit index, which makes a pending notice redundant.
+                    // This append carries the commit index, so drop any delayed empty append that
+                    // would only announce that index.
                     self.notice.take();
                     let message = append_to_pb(&request);
                     self.throttle.record_append(append_indexes(&request), message.encoded_len());
                     message
                 }
-                // openraft has no more requests: flush the pending notice.
+                // openraft has no more requests. If an announcement of the commit index is being
+                // delayed, send it now.
                 Poll::Ready(None) => {
                     self.input = None;
                     let Some(notice) = self.notice.take() else { break };
@@ -141,7 +143,8 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
         Ok(())
     }
 
-    /// Closes the pipeline, and returns `last`, a rejection or a failure, as its final item.
+    /// Closes the append stream. Returns `last`, which is the peer's rejection or an error, as the
+    /// stream's final item.
     fn finish_with(&mut self, last: AppendOutcome) -> Poll<Option<AppendOutcome>> {
         self.is_finished = true;
         self.input = None;

@@ -168,7 +168,8 @@ impl SnapshotSender {
                         stall_deadline = Instant::now() + STALL_TIMEOUT;
                     }
                     previous_acked_bytes = acked_bytes;
-                    // The first report determines where the transfer resumes.
+                    // The peer's first progress report states how many bytes it already has. Resume
+                    // the transfer at that offset.
                     offset.get_or_insert(acked_bytes.min(self.bytes_total));
                 }
                 None => return Err(self.malformed("it does not report its progress")),

@@ -18,18 +18,20 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::store::follower_waiters::{APPEND_DELAY, FollowerWaiters};
 
-/// Throttling ends after this many delays, in case the follower has become the faster one.
+/// After this many consecutive delayed appends, the leader stops delaying appends to the follower,
+/// in case that follower has become faster than the other followers.
 const CONSECUTIVE_DELAYS_MAX: u32 = 64;
-/// A follower with a longer round trip than this is never throttled. It may be in another region,
-/// whose callers wait for it to apply their writes.
+/// The leader never delays appends to a follower whose round trip takes longer than this. Such a
+/// follower may be in another region, where callers wait for that follower to apply their writes.
 const NEARBY_ROUND_TRIP_MAX: Duration = APPEND_DELAY.saturating_mul(3);
-/// An append with more bytes than this is not throttled: it is large enough to amortize its fsync,
-/// and the follower may be catching up.
+/// After an append with more bytes than this, the next append is not delayed for batching. Such an
+/// append is already large enough to amortize its fsync, and the follower may be catching up.
 const THROTTLED_BYTES_MAX: usize = 8 << 10;
-/// An append with more entries than this is not throttled.
+/// After an append with more entries than this, the next append is not delayed for batching.
 const THROTTLED_ENTRIES_MAX: u64 = 32;
 
-/// The highest index that any throttled stream of this leader has sent.
+/// The highest log index that this leader has sent to any follower whose appends it is delaying.
+/// All replication streams share this value.
 pub(crate) type ThrottledIndex = Arc<AtomicU64>;
 
 /// The log indexes in an append request.
@@ -49,7 +51,8 @@ pub(super) struct AppendThrottle {
     latency_probe: Option<(u64, Instant)>,
     /// Whether the last measured round trip was below [`NEARBY_ROUND_TRIP_MAX`].
     is_near: bool,
-    /// How many more appends may be delayed. 0 while the stream is not throttled.
+    /// How many more appends to this follower may be delayed for batching. It is 0 while appends
+    /// are sent without delay.
     delays_left: u32,
     delay: Option<Pin<Box<Sleep>>>,
 }
@@ -66,8 +69,9 @@ impl AppendThrottle {
         AppendIndexes { previous, last, committed }: AppendIndexes,
         bytes: usize,
     ) {
-        // If an entry was committed that this follower has not acknowledged and that no throttled
-        // stream has sent, the other unthrottled streams form a majority without this follower.
+        // Determine whether entries commit without this follower. They do if a committed entry has
+        // neither been acknowledged by this follower nor been sent to any follower whose appends
+        // are delayed. The remaining followers must then have formed the majority.
         let commits_without_follower =
             committed > self.acked_index.max(self.throttled_index.load(Ordering::Relaxed));
 
@@ -92,8 +96,9 @@ impl AppendThrottle {
             self.throttled_index.fetch_max(last, Ordering::Relaxed);
             self.delay = Some(Box::pin(sleep(APPEND_DELAY)));
         } else if committed > previous {
-            // These entries were sent late, so their commit doesn't show that the follower is slow.
-            // Count them as acknowledged, so that they don't restart the throttling.
+            // These entries were committed before they were sent to this follower, so their commit
+            // doesn't show that the follower is slow. Count them as acknowledged, or the next
+            // append would start the throttling again.
             self.acked_index = self.acked_index.max(last);
         }
     }
@@ -108,8 +113,9 @@ impl AppendThrottle {
         }
     }
 
-    /// Returns whether the stream must wait. If so, the task is woken when the delay ends or a
-    /// request starts waiting for followers.
+    /// Returns whether the replication stream must wait before it sends its next append. If so, the
+    /// task is woken when the delay ends, or earlier if a request begins to wait for followers to
+    /// apply entries.
     pub(super) fn is_delayed(&mut self, waiters: &FollowerWaiters, cx: &mut Context<'_>) -> bool {
         self.delay
             .take_if(|timer| waiters.has_waiters(cx.waker()) || timer.as_mut().poll(cx).is_ready());

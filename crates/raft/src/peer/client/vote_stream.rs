@@ -31,7 +31,7 @@ const PENDING_QUERIES_MAX: usize = 1_024;
 /// upgraded meanwhile.
 const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Delivers the response to a query.
+/// Delivers a member's persisted Raft vote to the task that asked for it.
 type VoteSender = oneshot::Sender<Option<Vote>>;
 
 /// The state of the stream of vote queries to one member.
@@ -49,7 +49,7 @@ enum VoteStream {
 #[derive(Default)]
 pub(crate) struct VoteStreams(Mutex<BTreeMap<NodeId, VoteStream>>);
 
-/// A member's response to a vote query.
+/// A member's response when it is asked which Raft vote it has on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PersistedVote {
     /// The vote that the member has on disk, if any.
@@ -84,8 +84,9 @@ impl VoteStreams {
         }
     }
 
-    /// Returns the queue for queries to a member, and opens a stream if necessary. Returns `None`
-    /// if the member doesn't support vote queries. Fails if too many queries are pending.
+    /// Returns the queue through which a member is asked for its persisted Raft vote, and opens a
+    /// stream to the member if necessary. Returns `None` if the member's release doesn't support
+    /// these queries. Fails if too many queries are pending.
     fn get_or_open(
         &self,
         peers: &Peers,
@@ -127,15 +128,18 @@ impl VoteStreams {
             }
 
             peers.votes.remove_stream(node, &pending, unsupported);
-            // Fail the pending queries only after the stream's state is updated.
+            // Dropping the senders fails the pending queries. Do so only after `remove_stream`, so
+            // that their callers see the stream's updated state.
             pending.lock().clear();
         });
 
         Ok(Some(queries))
     }
 
-    /// Removes the closed stream that owns `closed_queue`, unless a newer stream has replaced it.
-    /// If `unsupported` is set, records instead that the member doesn't support vote queries.
+    /// Removes the entry for the closed stream to `node`, unless a newer stream has replaced it.
+    /// `closed_queue`, the stream's queue of pending queries, identifies the closed stream. If
+    /// `unsupported` is set, records instead that the member's release doesn't support vote
+    /// queries.
     fn remove_stream(
         &self,
         node: NodeId,
@@ -185,7 +189,8 @@ async fn run_stream(
     while let Some(response) = responses.message().await? {
         let vote = response.vote.map(|vote| vote_from_pb(Some(vote))).transpose()?;
         if let Some(sender) = pending.lock().pop_front() {
-            // The caller may already have enough responses from other members.
+            // Sending fails if the caller has stopped waiting, for example because it already has
+            // enough responses from other members.
             let _ = sender.send(vote);
         }
     }

@@ -30,7 +30,8 @@ pub(crate) fn health_from_pb(cluster: pb::ClusterHealth) -> ClusterHealth {
     let troubles =
         troubles.filter_map(|trouble| Some((trouble.node_id, trouble_from_pb(trouble)?)));
 
-    // Node id 0 means that no node causes writes to be refused.
+    // The field names the node whose full disk makes the leader refuse writes. It is 0 if there is
+    // no such node.
     let full_disk_node = cluster.writes_refused_node;
     ClusterHealth {
         writes_refused: (full_disk_node != 0).then_some(full_disk_node),

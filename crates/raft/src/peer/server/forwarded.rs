@@ -27,7 +27,8 @@ use crate::types::reply_sink::{CommandLocation, ReplySink};
 
 /// Maximum number of replies in one message.
 const REPLIES_PER_MESSAGE_MAX: usize = 4096;
-/// Approximate size limit of one message. A larger reply is sent alone.
+/// Approximate size limit of one message that carries replies to a follower. A reply above the
+/// limit is sent in a message of its own.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
 
 /// Buffers the replies for one follower's stream until the transport sends them. The node receives
@@ -39,7 +40,7 @@ pub(crate) struct ReplyBuffer {
 
 #[derive(Default)]
 struct ReplyBufferState {
-    /// The tags of the commands without a reply.
+    /// The tags (ids within this stream) of the forwarded commands that have no reply yet.
     pending_tags: BTreeSet<u64>,
     unsent_replies: Vec<pb::ForwardedReply>,
     unsent_locations: Vec<pb::ForwardedPlace>,
@@ -84,8 +85,9 @@ impl ReplySink for ReplyBuffer {
         let entry = Some(log_id_to_pb(&entry));
         let place = offset as u32;
         let mut state = self.state.lock();
-        // Omitting a command's log location is safe: the follower then waits for the leader's reply
-        // instead of computing the reply itself.
+        // If the buffer is full, don't report to the follower where its command is in the log. That
+        // is safe: the follower then waits for the leader's reply, instead of computing the reply
+        // itself when it applies the entry.
         if state.unsent_locations.len() < REPLIES_PER_MESSAGE_MAX {
             state.unsent_locations.push(pb::ForwardedPlace { tag, entry, place });
             state.wake();
@@ -131,7 +133,8 @@ type SubmitCommands = Box<dyn FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send>;
 /// The leader's response stream to a follower. Polling it submits the follower's forwarded
 /// commands, and yields their replies.
 pub(crate) struct ForwardedStream {
-    /// `None` after the last request, or after the first invalid request.
+    /// The follower's stream of forwarded commands. `None` once the stream has ended or has
+    /// delivered an invalid request.
     requests: Option<Streaming<pb::ForwardRequest>>,
     /// The error that ends the stream, once the queued replies are sent.
     error: Option<Status>,
@@ -181,8 +184,8 @@ impl ForwardedStream {
     /// Stops reading requests after an invalid message or a transport error.
     fn stop_reading(&mut self, status: Status) {
         self.requests = None;
-        // No command of that message was submitted, so end the stream without waiting for their
-        // replies.
+        // No command of the invalid message was submitted, so those commands will get no replies.
+        // End the stream with the error instead of waiting.
         self.error = Some(status);
     }
 }

@@ -119,7 +119,7 @@ pub(crate) async fn receive<H: PeerHandler>(
             Err(ReceiveError::Interrupted(status)) => Err(status),
         };
 
-    // Fails only if the sender is gone.
+    // Sending the response fails only if the node that sent the snapshot has disconnected.
     let _ = stream.responses.send(final_response).await;
 }
 
@@ -162,7 +162,8 @@ async fn receive_and_install<H: PeerHandler>(
         part.flush_buffer().await?;
         receive_result?;
 
-        // The fsync of a large file is slow, so it needs keepalives, too.
+        // The fsync of a large file is slow. Send keepalives during the fsync as well as during the
+        // installation, so that the sending node doesn't time out.
         let install = async {
             let snapshot = Snapshot { meta, snapshot: part.complete().await? };
             handler.verify_snapshot(&snapshot).await.map_err(ReceiveError::Refused)?;
@@ -229,7 +230,8 @@ impl PartialFile {
             }
 
             let file = disk.open_or_create(&opened_path)?;
-            // A part file longer than the offered file can't be a prefix of it.
+            // If the existing `.part` file is longer than the snapshot being sent, it can't be the
+            // beginning of that snapshot.
             if file.len()? > bytes_total {
                 file.set_len(0)?;
             }

@@ -31,8 +31,8 @@ impl<H: PeerHandler> Routes<H> {
             leader: LeaderServiceServer::new(server.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
-            // Unknown callers can use this service, so keep gRPC's default message limit of 4 MiB,
-            // which is more than enough.
+            // Callers that have not identified themselves as nodes can use this service. So don't
+            // raise gRPC's default message limit of 4 MiB, which is more than its messages need.
             join: DoorServiceServer::new(server),
         }
     }

@@ -46,8 +46,9 @@ async fn pipelined_requests_get_responses_in_order() {
     assert_eq!(*fixture.raft.appended.borrow(), (0..8).collect::<Vec<_>>());
 }
 
-/// The test mixes empty appends (commit notices) into openraft's search for the matching entry,
-/// because a busy leader sends one before each step, including the first.
+/// Simulates openraft's binary search for the last entry that leader and follower share. Before
+/// each step of that search, including the first, a busy leader sends an empty append that
+/// announces the commit index. So the test sends such appends, too.
 #[tokio::test]
 async fn new_leader_finds_last_matching_entry_in_one_round_trip() {
     let disk = Arc::new(MemDisk::new());
@@ -75,7 +76,8 @@ async fn new_leader_finds_last_matching_entry_in_one_round_trip() {
 
     assert_eq!(matched, [None, Some(50), Some(50), Some(99), Some(99), Some(100)]);
 
-    // Only the probes 1, 2, 4, … 64 entries before the last entry, and entry 100 itself, were sent.
+    // The follower has received only entry 100, and the empty appends that check for the entries at
+    // distances of 1, 2, 4, … 64 before entry 100.
     let mut arrived = fixture.raft.appended.borrow().clone();
     arrived.sort_unstable();
     assert_eq!(arrived, [36, 68, 84, 92, 96, 98, 99, 100], "the probes and the new entry");
@@ -104,8 +106,8 @@ async fn oversized_request_fails_before_it_is_sent() {
     assert!(!fixture.raft.appended.borrow().contains(&2), "later requests must not arrive");
 }
 
-/// If the entries reached openraft, it would wait for disk space and delay all later requests,
-/// including votes.
+/// A follower whose log is full must reject entries before they reach openraft. Otherwise openraft
+/// would wait for disk space, and delay all later requests, including vote requests.
 #[tokio::test]
 async fn full_log_rejects_entries_but_accepts_heartbeats() {
     let fixture = TestServer::running(0).await;

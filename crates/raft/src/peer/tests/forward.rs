@@ -88,7 +88,7 @@ async fn commands_arrive_in_order_and_all_outcomes_round_trip() {
         }
     }
 
-    // A normal close is also reported to the sink, exactly once.
+    // When the stream is closed without an error, the `ForwardSink` is also notified exactly once.
     drop(link);
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(true))));
     assert!(next_event(&mut events).await.is_none());
