@@ -72,8 +72,9 @@ pub fn fix_row_file(file: &mut [u8]) -> u64 {
         }
 
         match (kind, end - payload_start) {
-            // The header block contains a flag, an index, and the marker that records the applied
-            // log index. The marker has its own CRC.
+            // A block of kind 1 is the header. It contains a flag, an index, and then the *marker*,
+            // which records the last applied log index. The marker ends with its own CRC, so
+            // recompute that, too.
             (1, 42..) => {
                 let crc = crc32fast::hash(&file[payload_start + 9..end - 4]);
                 file[end - 4..end].copy_from_slice(&crc.to_be_bytes());

@@ -64,7 +64,8 @@ pub fn propose(mut commands: Vec<Arc<Command>>) {
 
     match codec::decode_entry(&codec::encode_entry(&entry)) {
         Ok(decoded) => assert!(decoded == entry, "the entry did not round-trip: {entry:?}"),
-        // A real leader limits the size of its batches, so this error is not a bug.
+        // An entry that is too large to decode is not a bug here, because a real leader never
+        // builds such a large batch of commands.
         Err(DecodeError::TooLarge { .. }) => return,
         Err(error) => panic!("{error}: {entry:?}"),
     }
@@ -99,7 +100,8 @@ fn apply(entry: &Entry) {
 /// Decodes the input as a reply and as an entry, and applies the entry. Returns whether the entry
 /// was valid.
 pub fn fuzz_entry(input: &[u8]) -> bool {
-    // Build the state during the warm-up call, so that it doesn't count towards the memory limit.
+    // Build the initial state in the first call, which is a warm-up whose memory is not measured.
+    // Otherwise the state would count towards the memory limit of a real input.
     LazyLock::force(&INITIAL_STATE);
     let _ = codec::decode::<Reply>(input, input.len());
     codec::decode_entry(input).is_ok_and(|entry| {

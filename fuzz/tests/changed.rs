@@ -60,7 +60,8 @@ fn run_mutated_inputs(name: &str) {
         result.unwrap_or_else(|_| panic!("{name} failed with the input {}", hex::encode(input)))
     };
 
-    // At least half of the seeds must be valid, so that mutations reach deep into the decoder.
+    // At least half of the target's sample inputs must be valid, so that their mutations get past
+    // the decoder's first checks.
     let accepted = seeds.iter().filter(|seed| run(seed)).count();
     assert!(2 * accepted >= seeds.len(), "only {accepted} of {} seeds are valid", seeds.len());
 
@@ -96,8 +97,9 @@ fn entry_with_a_million_empty_commands_is_refused_before_allocation() {
     let target = Target::by_name("entry").expect("the target exists");
     let _ = target.init_seeds();
 
-    // The entry begins with the encoding version and the number of fields. The three fields are the
-    // timestamp, the lease advance and the command count, whose prefix 252 announces a `u32`.
+    // Encode the start of a log entry by hand. The bytes are the encoding version (3), the number
+    // of fields (3), the timestamp (0) and the advance of the lease clock (0). The final 252 means
+    // that the third field, the number of commands, follows as a `u32`.
     let mut entry = vec![3, 3, 0, 0, 252];
     entry.extend(1_000_000_u32.to_le_bytes());
     entry.resize(1_000_009, 0);

@@ -1,5 +1,5 @@
-//! Child processes of a test. Each runs the test binary in a role that an environment variable
-//! describes, reports on stdout, and can be paused.
+//! Starts and pauses child processes of a test. Each child runs the test binary, reads its task
+//! from an environment variable, and prints its results to stdout.
 
 use std::process::Stdio;
 

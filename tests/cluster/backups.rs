@@ -116,7 +116,8 @@ async fn restore_does_not_revive_tokens_that_were_revoked_after_the_backup() -> 
         kept_tenant.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
     println!("{} rotations", load.stop().await?);
 
-    // The restored node refuses all of Alice's tokens, although the backup lacks their revocation.
+    // The restored node refuses all of Alice's tokens, although she was logged out only after the
+    // backup was taken.
     let keep = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
     let mut restored_node =
         restore(&backup, &folder.path().join("new"), &["--keep", &keep]).await?;
@@ -134,7 +135,8 @@ async fn restore_does_not_revive_tokens_that_were_revoked_after_the_backup() -> 
         ensure!(matches!(refused, Rotation::Refused(_)), "{refused:?}");
     }
 
-    // A code that was consumed before the backup is still marked as used. The other codes are gone.
+    // An authorization code that was consumed before the backup is still reported as used. The
+    // restore has removed the codes that were unused at the time of the backup.
     let before = consume(&restored, "used before").await?;
     ensure!(matches!(before, Consumed::Refused(Refusal::Already { .. })), "{before:?}");
     for code in ["used after", "never used"] {
@@ -146,7 +148,8 @@ async fn restore_does_not_revive_tokens_that_were_revoked_after_the_backup() -> 
     // Records that are not single-use survive the restore.
     restored.get_record("consent", digest("alice"), consistency, CALL_TIMEOUT).await?;
 
-    // The `jti` that was first seen after the backup must still be reported as a replay.
+    // A DPoP proof that was first presented after the backup was taken must still be reported as a
+    // replay by the restored cluster.
     let seen = restored.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
     ensure!(seen == Seen::Replay, "{seen:?}");
 
@@ -286,8 +289,9 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
     ensure!(created["encrypted"] == true && created["result"] == "CREATED", "{created}");
     back_up(&endpoints[0], &unencrypted).await?;
 
-    // Rows are compressed, so searching for a subject proves nothing. Search for the magic bytes
-    // instead.
+    // Check that the backup is encrypted by searching for the magic bytes of the plaintext format.
+    // Searching for a subject would prove nothing, because rows are compressed even without
+    // encryption.
     let bytes = std::fs::read(&backup)?;
     let plain = std::fs::read(&unencrypted)?;
     ensure!(bytes.len() as u64 == created["bytes"].as_u64().unwrap_or(0), "{created}");

@@ -1,6 +1,10 @@
-//! Tests contended locks on three nodes while leaders are killed or paused, holders are paused, and
-//! clocks are skewed. Fences must increase, a holder's local deadline must precede the next grant,
-//! holds must not overlap, and the guarded record must refuse stale writes.
+//! Tests contended locks on three nodes while leaders are killed or paused, lock holders are
+//! paused, and clocks are skewed. The test checks that:
+//!
+//! - each new holder gets a higher fence;
+//! - a holder considers its lease expired before the cluster grants the lock to another holder;
+//! - no two callers hold a lock at the same time;
+//! - the record that a lock protects refuses writes with an outdated fence.
 //!
 //! For a longer run with another seed (see `CONTRIBUTING.md`), set `JETON_LOCK_GRANTS=10000
 //! JETON_LOCK_SEED=7`.
@@ -22,14 +26,15 @@ use reports::{HolderReport, LockHistory};
 const PROCESSES: usize = 3;
 const LOCKS: usize = 6;
 const LEASE_TTL: Duration = Duration::from_millis(800);
-/// The minimum time by which a holder's local deadline precedes the expiry of its lease in the
-/// cluster. It is twice the tolerated clock drift, or 4 % of the TTL, minus one millisecond for the
-/// resolution of lease time.
+/// A lock holder treats its lease as expired at least this long before the cluster does. The margin
+/// is 4 % of the TTL, which is twice the tolerated clock drift. One millisecond is subtracted,
+/// because lease times are rounded to milliseconds.
 const DRIFT_MARGIN: Duration = Duration::from_millis(LEASE_TTL.as_millis() as u64 * 4 / 100 - 1);
 /// The kind of the records that the locks protect.
 const KIND: &str = "guarded";
-/// The clock offsets to inject, in milliseconds. Each exceeds the lease TTL, and the first is small
-/// enough that the node keeps serving.
+/// The amounts by which the test sets a node's clock ahead, in milliseconds. Each exceeds the TTL
+/// of a lock's lease. Only the first is within the tolerated clock skew, so that the node keeps
+/// serving.
 const CLOCK_OFFSETS_MS: [i64; 4] = [1_000, 60_000, 600_000, 86_400_000];
 /// The default of `clock_skew_max_ms`. A node whose clock skew exceeds it stops serving.
 const SKEW_MAX_MS: i64 = 2_000;
@@ -102,7 +107,8 @@ impl LockTest {
         self.histories.iter().map(LockHistory::grants).sum()
     }
 
-    /// Returns whether the run has seen `grants_min` grants and enough faults of each kind.
+    /// Returns whether the locks have been acquired at least `grants_min` times, and enough faults
+    /// of each kind have been injected.
     fn is_complete(&self, grants_min: u64) -> bool {
         self.grants() >= grants_min
             && self.faults.leaders_killed >= KILLS_MIN
@@ -111,7 +117,8 @@ impl LockTest {
             && self.faults.leaders_clocks_set > 0
     }
 
-    /// Alternates between waiting for grants and injecting a fault, until there are enough of both.
+    /// Alternates between waiting for locks to be acquired and injecting a fault. Stops after at
+    /// least `grants_min` acquisitions and enough faults of each kind.
     async fn run(&mut self, grants_min: u64) -> Result<()> {
         while !self.is_complete(grants_min) {
             self.wait_for_grants(10 + random_below(&self.rng, 20)?).await?;
@@ -129,9 +136,10 @@ impl LockTest {
         Ok(())
     }
 
-    /// Waits until the holders have reported `count` further grants.
+    /// Waits until the holder processes have reported `count` more lock acquisitions.
     async fn wait_for_grants(&mut self, count: u64) -> Result<()> {
-        // Record the queued reports first, so that only new grants are counted.
+        // First process the reports that have already arrived, so that only later lock acquisitions
+        // are counted.
         while let Ok(report) = self.reports.try_recv() {
             self.record_report(report)?;
         }
@@ -157,7 +165,8 @@ impl LockTest {
         cluster.restart(leader)?;
 
         match self.skewed_node {
-            // The node restarts with its skewed clock, so it can't become ready.
+            // If the killed leader's clock is skewed beyond the limit, the node can't become ready
+            // after its restart. Wait only until the cluster has detected the skew.
             Some((node, offset_ms)) if node == leader && offset_ms > SKEW_MAX_MS => {
                 self.wait_for_skew_detection(node, offset_ms).await?;
             }
@@ -170,7 +179,8 @@ impl LockTest {
 
     async fn pause_the_leader(&mut self) -> Result<()> {
         let leader = self.world.cluster.leader(CALL_TIMEOUT).await?;
-        // The pause may be shorter or longer than an election, so the node may lose its leadership.
+        // Pause the leader for a random time. Some pauses are long enough for the other nodes to
+        // elect a new leader, and some are not.
         let pause_duration = LEASE_TTL / 20 * (1 + random_below(&self.rng, 30)? as u32);
 
         let process = self.world.cluster.process(leader);
@@ -184,7 +194,8 @@ impl LockTest {
 
     async fn pause_a_holder(&mut self) -> Result<()> {
         let holder = &self.holders[random_below(&self.rng, PROCESSES as u64)? as usize];
-        // The pause may be shorter or longer than the holder's leases.
+        // Pause the holder for between half and twice the lease's TTL, so that its leases sometimes
+        // expire during the pause.
         let twentieths = 10 + random_below(&self.rng, 31)? as u32;
         holder.pause(LEASE_TTL / 20 * twentieths).await?;
         self.faults.holders_paused += 1;
@@ -193,7 +204,8 @@ impl LockTest {
 
     async fn set_a_clock_ahead(&mut self) -> Result<()> {
         let leader = self.world.cluster.leader(CALL_TIMEOUT).await?;
-        // The fourth choice makes the leader a more likely target than a follower.
+        // Three of the four random values select a node by its index, and the fourth selects the
+        // leader. So the leader's clock is skewed more often than a follower's.
         let node = match random_below(&self.rng, 4)? as usize {
             node @ 0..3 => node,
             _ => leader,
@@ -264,7 +276,9 @@ impl LockTest {
         }
 
         self.print_summary(min_margin);
-        // All clocks run at the same rate here, so the whole margin for clock drift must remain.
+        // A holder stops using its lease `DRIFT_MARGIN` early, to allow for clock drift. In this
+        // test no clock drifts, so more than that margin must pass before the next holder gets the
+        // lock.
         let min_margin = min_margin.context("no lease expired")?;
         ensure!(
             min_margin > DRIFT_MARGIN.as_nanos(),
@@ -296,8 +310,8 @@ impl LockTest {
         );
     }
 
-    /// Fails if a lock was never used or no stale write was tried, because such a run proves
-    /// nothing.
+    /// Fails if any lock was never acquired, or if no holder tried to write with an outdated fence.
+    /// Such a run would pass without having tested the locks.
     fn check_coverage(&self) -> Result<()> {
         ensure!(
             self.histories.iter().all(|history| history.grants() > 0 && history.writes() > 0),

@@ -43,11 +43,12 @@ struct Options {
     /// The memory cap of each node.
     memory_bytes: u64,
     kinds: Vec<Kind>,
-    /// The duration of the run, after which no new phase starts. If zero, each kind of request runs
-    /// for one phase.
+    /// The time after which the test starts no further phase of expensive requests. If it is zero,
+    /// the test runs one phase for each kind of request.
     duration: Duration,
-    /// The time for which a phase repeats its requests. Zero selects a short run (a slice), which
-    /// stores little data, and sends only the largest and smallest requests, once each.
+    /// The time for which each phase of the test repeats its requests. Zero selects the short
+    /// version of the test, which stores little data, and sends only the largest and the smallest
+    /// requests, once each.
     phase_duration: Duration,
     connections: usize,
     revocations_per_s: u32,
@@ -56,7 +57,8 @@ struct Options {
 }
 
 impl Options {
-    /// Returns whether this is the short run of the ordinary tests, rather than the soak test.
+    /// Returns whether this is the short version of the test, which runs in the ordinary test
+    /// suite, rather than the long soak test.
     fn is_slice(&self) -> bool {
         self.phase_duration.is_zero()
     }

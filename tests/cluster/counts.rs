@@ -19,7 +19,8 @@ const LOGIN_GROUPS: [(&str, usize, Duration); 3] = [
     ("alive", 20, Duration::from_secs(3_600)),
 ];
 
-/// Waits until the node reports the expected live counts, and checks them against a full count.
+/// Waits until the node's counters of active families and sessions have the expected values, and
+/// checks them against a count of the stored families.
 async fn expect_counts(node: &Client, families: usize, sessions: usize) -> Result<()> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
@@ -61,7 +62,8 @@ async fn live_counts_agree_with_a_full_count_after_kills_a_restore_and_expiry() 
     }
 
     tenant.revoke_matching(Cut::of_subject("revoked"), CALL_TIMEOUT).await?;
-    // Only the third group's 20 families remain. Of the sessions, only one was revoked.
+    // Only the 20 families of the third entry of `LOGIN_GROUPS` are still active. Two of the three
+    // sessions remain, because only one was revoked.
     for node in world.cluster.pinned_clients()? {
         expect_counts(&node, 20, 2).await?;
     }

@@ -108,7 +108,8 @@ async fn revocations_and_exceptions_apply_to_logins_expired_by_a_clock_jump() ->
     node.start().await?;
     let tenant = node.client().tenant(TENANT)?;
 
-    // Revoke Bob's logins except for his family, and revoke Alice's token at the OAuth endpoint.
+    // Revoke Bob's logins, but list his family as an exception. Revoke Alice's token through the
+    // OAuth revocation endpoint.
     tenant
         .revoke_where(Cut::of_subject("bob").except_family(excepted.family), CALL_TIMEOUT)
         .await?;
@@ -118,7 +119,8 @@ async fn revocations_and_exceptions_apply_to_logins_expired_by_a_clock_jump() ->
     let form = format!("token={token}&client_id=support&client_secret={secret}");
     assert_eq!(node.http("POST /oauth2/revoke", "", &form).await?, 200);
 
-    // Undoing the jump reactivates only the family that was not revoked.
+    // Undoing the clock jump makes the family that had only expired active again. The revoked
+    // family stays revoked.
     node.client().admin().set_clock_back(CALL_TIMEOUT).await?;
     assert!(!user::is_active(&tenant, &revoked.token).await?);
     assert!(user::is_active(&tenant, &excepted.token).await?);
@@ -143,7 +145,8 @@ async fn views_keep_revocations_during_a_clock_jump_and_reload_when_it_is_undone
         tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
         let Notice::Snapshot { entries, .. } = next_notice().await? else { panic!("no snapshot") };
 
-        // The jump exceeds the lifetime of access tokens, so Alice's revocation appears obsolete.
+        // The clock jump is longer than the lifetime of access tokens. So all of Alice's revoked
+        // tokens seem to have expired, and her revocation seems to be no longer needed.
         node.clock_offset = jump;
         node.start().await?;
         let tenant = node.client().tenant(TENANT)?;
@@ -152,8 +155,9 @@ async fn views_keep_revocations_during_a_clock_jump_and_reload_when_it_is_undone
         view.fresh(revoked_at, CALL_TIMEOUT).await?;
         assert!(matches!(view.check(&claims), Verdict::Denied(_)), "a new view after {jump:?}");
 
-        // A running view drops a revocation once the timestamp of a freshness notice passes its
-        // expiry. So that timestamp must not follow the clock jump.
+        // The node regularly sends watchers a notice with its time, and a view drops each
+        // revocation that has expired by that time. So the time in the notice must not include the
+        // clock jump, or the view would drop Alice's revocation too early.
         let notice_time = loop {
             match next_notice().await? {
                 Notice::Fresh { place, .. } if place.position >= revoked_at => break place.at,

@@ -77,7 +77,8 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
     for response in responses {
         match response {
             Ok(issued) => created.push(issued),
-            // A call is retried after an election, and its login may have been evicted by then.
+            // If a call is retried after an election, the cap may already have evicted the family
+            // that its first attempt created. The caller then never learns the family's id.
             Err(error) if matches!(error.refusal(), Some(Refusal::Revoked(_))) => unseen += 1,
             Err(error) => return Err(error.into()),
         }
@@ -85,11 +86,12 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
     created.sort_by_key(|issued: &Issued| issued.position);
     let seen: BTreeSet<FamilyId> = created.iter().map(|issued| issued.family).collect();
 
-    // Replay the logins in position order against a model of the active families. Each login after
-    // the third evicts the oldest active one. `None` stands for an unseen login.
+    // Replay the logins in the order of their positions, and track which families should be active.
+    // Once the cap of three is reached, each login evicts the oldest active family. `None` stands
+    // for a family that was created, but whose id no caller received.
     let mut active: VecDeque<Option<FamilyId>> = VecDeque::new();
-    // Once unseen logins fill the cap, any number of further unseen logins may have evicted each
-    // other without a trace.
+    // Whether the replay may overlook logins whose family id no caller received. If all active
+    // families are of that kind, further such logins can evict them without any caller noticing.
     let mut may_miss_unseen = false;
     for issued in &created {
         let evicted: Vec<_> = issued
@@ -98,7 +100,9 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
             .map(|family| Some(*family).filter(|family| seen.contains(family)))
             .collect();
 
-        // If the reported eviction differs from the model's, an unseen login came in between.
+        // If this login evicted a different family than expected, another login must have come
+        // before it, whose caller never received the family's id. Insert such logins until the
+        // evictions match.
         loop {
             let full = active.len() == FAMILY_CAP as usize;
             let expected: Vec<_> = active.front().filter(|_| full).copied().into_iter().collect();
@@ -117,7 +121,7 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
     }
     assert!(unseen == 0 || may_miss_unseen, "{unseen} unseen logins evicted nothing");
 
-    // Every node lists exactly the model's active families.
+    // Every node must list exactly those families that the replay above has left active.
     let active: Vec<FamilyId> = active.into_iter().flatten().collect();
     for tenant in &tenants {
         let page = tenant.list_families(&Families::of_subject("alice"), None, CALL_TIMEOUT).await?;

@@ -12,9 +12,9 @@ use jeton_harness::workload::{Drill, Kill, Plan};
 
 use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, binary};
 
-/// Runs the workload and the kills of `plan` on a new cluster, and checks the results. Two nodes
-/// use the native storage engine and one uses sled, so equal digests also show that the engines
-/// agree.
+/// Runs the workload and the node kills of `plan` on a new cluster, and checks the results. Two
+/// nodes use the native storage engine and one uses sled. So if the nodes' state digests are equal,
+/// both engines have produced the same state.
 async fn run_drill(plan: Plan, flags: &[&str]) -> Result<()> {
     let mut spec = ClusterSpec::small(binary()?, 3);
     spec.flags = flags.iter().map(Into::into).collect();

@@ -1,5 +1,6 @@
-//! Locks on three nodes: waiters keep their queue position across failovers, and a single flight
-//! serves all its waiters. `contended.rs` tests contention and faults.
+//! Tests locks on three nodes. Waiting callers must keep their place in the queue across failovers.
+//! In a *single flight*, one caller does the work, and all waiting callers must get its result.
+//! `contended.rs` tests contention and faults.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -81,8 +82,8 @@ async fn single_flight_that_outlasts_its_callers_deadline_still_shares_its_resul
     };
     let second_work = async |_: &jeton_client::Lease| Ok::<_, std::io::Error>(b"two".to_vec());
 
-    // The first caller's work takes 1.2 s, but its timeout is 1 s. The second caller joins
-    // meanwhile.
+    // The first caller's work takes 1.2 s, which exceeds its timeout of 1 s. While that work runs,
+    // the second caller begins to wait for its result.
     let (first, second) = tokio::join!(
         first_tenant.single_flight(&flight, Duration::from_secs(1), slow_work),
         async {
@@ -130,11 +131,13 @@ async fn a_hundred_callers_on_three_nodes_share_one_flight() -> Result<()> {
         let execution_count = executions.load(std::sync::atomic::Ordering::SeqCst);
         ensure!(execution_count == round + 1, "{execution_count} executions after round {round}");
 
-        // Treat this result as stale, so that the next round needs a newer one.
+        // The callers of the next round accept only a result with a higher fence than this round's,
+        // so the work has to run again.
         stale_fence = results.first().context("a result")?.0;
     }
 
-    // No flight is running and no newer result exists, which is reported as `Grounded`.
+    // No caller is computing a result, and no result newer than `stale_fence` exists. The node
+    // reports this case as `Grounded`.
     let awaited =
         tenants[1].await_result("flight", stale_fence, Duration::ZERO, CALL_TIMEOUT).await?;
     ensure!(awaited == Awaited::Grounded, "{awaited:?}");

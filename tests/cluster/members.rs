@@ -32,7 +32,8 @@ async fn node_bootstrapped_from_a_base_file_serves_and_votes() -> Result<()> {
     let families = world.create_families("mallory", 2_000).await?;
     load.wait_for_rotations(500).await?;
 
-    // Write a base file on every node (`true`), so that a new member starts from it.
+    // Make every node write a base file, which the argument `true` requests. A new member then
+    // receives that file instead of the whole log.
     for node in 0..3 {
         let checkpoint = world.cluster.client(node)?.admin().checkpoint(true, CALL_TIMEOUT).await?;
         ensure!(checkpoint.base_index.is_some(), "node {node} has no base file: {checkpoint:?}");
@@ -91,8 +92,8 @@ async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> 
     };
     world.cluster.wait_node_ready(new_node, Instant::now() + STARTUP_TIMEOUT).await?;
 
-    // Repeat the call, as a caller would after a timeout. It must return the same id. Repeating it
-    // with `true` also promotes the learner to a voter.
+    // Repeat the call, as a caller would after a timeout. The call must return the same node id.
+    // When it is repeated with the voter flag set to `true`, it also promotes the learner.
     ensure!(admin.add_member(&address, false, CALL_TIMEOUT).await? == id, "the id changed");
     ensure!(!voters(&world).await?.contains(&id), "the learner is a voter");
     ensure!(admin.add_member(&address, true, CALL_TIMEOUT).await? == id, "the id changed");
@@ -108,8 +109,8 @@ async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> 
     admin.remove_member(id, CALL_TIMEOUT).await?;
     ensure!(!voters(&world).await?.contains(&id), "the removed node is still a voter");
 
-    // A client that is pinned to one follower can't follow the redirect. The call has no effect,
-    // and its error names the leader.
+    // A client that may call only one follower can't follow that follower's redirect to the leader.
+    // So the call has no effect, and its error names the leader.
     let (leader, _) = leader_status(&world).await?;
     let pinned = world.cluster.client((leader + 1) % 3)?.admin();
     let error = pinned.transfer_leader(None, Duration::from_secs(1)).await.unwrap_err();
@@ -210,7 +211,8 @@ async fn a_node_that_lost_its_disk_is_refused_and_can_be_replaced() -> Result<()
     let damaged_node = (leader + 1) % 3;
     let id = world.cluster.status(damaged_node).await?.node_id;
 
-    // Without its data, the node could vote twice in a term. It must exit and log the remedy.
+    // A node that has lost its data has forgotten its votes, and could vote twice in one term. So
+    // it must exit, and log what the operator should do.
     world.cluster.kill(damaged_node).await?;
     std::fs::remove_dir_all(world.cluster.data_dir(damaged_node))?;
     world.cluster.restart(damaged_node)?;

@@ -94,8 +94,9 @@ async fn concurrent_rotations_are_adopted_or_replayed_without_forking_the_family
     let new = NewFamily::new("alice", CLIENT);
     let family = tenants[0].create_opaque_family(new, &first, CALL_TIMEOUT).await?.family;
 
-    // All callers present the same token, and each proposes its own successor. One caller rotates,
-    // up to `ALIASES_MAX` successors are adopted as aliases, and the rest are replays.
+    // All callers present the same token, and each proposes its own successor. One caller rotates
+    // the token. The successors of up to `ALIASES_MAX` other callers are accepted as additional
+    // valid tokens (aliases). All remaining callers get a replay with the first caller's successor.
     let tokens = vec![first.clone(); CALLERS];
     let first_round =
         count_outcomes(rotate_all(&tenants, &tokens, || rotate_context().adopt()).await?, 1)?;
@@ -104,7 +105,8 @@ async fn concurrent_rotations_are_adopted_or_replayed_without_forking_the_family
     assert_eq!(first_round.replayed.len(), 1, "all replays return the same successor");
     assert_eq!(first_round.received_tokens.len(), CALLERS, "everyone has a token");
 
-    // Every caller's token is valid, also on another node.
+    // The token that each caller received must be valid, even on a different node than the one that
+    // issued it.
     let checks = first_round.received_tokens.iter().enumerate().map(|(n, token)| {
         let tenant = &tenants[(n + 1) % 3];
         tenant.validate(token, Check::new().client(CLIENT), CALL_TIMEOUT)
@@ -116,8 +118,8 @@ async fn concurrent_rotations_are_adopted_or_replayed_without_forking_the_family
     let spent = tenants[1].validate(&first, Check::new(), CALL_TIMEOUT).await?;
     assert!(matches!(spent, Validation::Refused(Refusal::Spent { head: Generation(1) })));
 
-    // Every caller presents the token that it received. These tokens all belong to one generation,
-    // so again only one call rotates.
+    // Every caller now presents the token that it received in the first round. These tokens differ,
+    // but all belong to the same generation of the family, so again only one call rotates.
     let second_round = count_outcomes(
         rotate_all(&tenants, &first_round.received_tokens, || rotate_context().adopt()).await?,
         2,
@@ -149,7 +151,8 @@ async fn opaque_stampede_yields_one_successor_and_reuse_is_detected() -> Result<
     };
     assert_eq!(conflict.refusal(), Some(&Refusal::DigestInUse));
 
-    // Without adoption, all callers get the same successor, and few commands enter the log.
+    // These callers don't ask for their own successors to be accepted as additional tokens. So all
+    // of them get the same successor, and only a few commands are written to the log.
     let before = world.applied_commands(leader).await?;
     let tokens = vec![first.clone(); CALLERS];
     let first_round = count_outcomes(rotate_all(&tenants, &tokens, rotate_context).await?, 1)?;

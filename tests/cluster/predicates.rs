@@ -16,7 +16,8 @@ use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TestWorld, rotate_cont
 
 /// The number of families in each of the two networks, office and home.
 const FAMILIES: usize = 2_000;
-/// The number of rows per sweep step, out of 4,000 in total.
+/// The number of rows that one sweep step examines. The test's sweep has to examine 4,000 rows in
+/// total.
 const STEP_ROWS: &str = "10";
 /// The timeout of a `wait_for_all` call that can't succeed, because one node is frozen.
 const FROZEN_NODE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -71,8 +72,9 @@ async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failo
     let position = revoked.revocation;
     ensure!(revoked.predicate && revoked.matched == Some(dry_run), "{revoked:?}");
 
-    // Immediately rotate some office families from a home address, and vice versa. Only the address
-    // at the time of the revocation must matter.
+    // Right after the revocation, rotate some of the office network's families from a home IP
+    // address, and some home families from an office address. Whether a family is revoked must
+    // depend only on the address that it had at the time of the revocation.
     let moved_out = office[..200].iter().map(async |family| {
         tenant.rotate(&family.token, rotate_context().ip("192.168.9.9"), CALL_TIMEOUT).await
     });
@@ -122,7 +124,8 @@ async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failo
     }
     ensure!(sweep.families == FAMILIES as u64 && sweep.looked >= rows, "{sweep:?}");
 
-    // Every node, including the killed one, must refuse exactly the office families.
+    // Every node, including the restarted one, must refuse the families that were in the office
+    // network, and no others.
     world.cluster.restart(leader)?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     for node in 0..3 {

@@ -101,7 +101,8 @@ async fn code_is_consumed_once_despite_concurrency_and_leader_kills() -> Result<
         let winners = consume_concurrently(&mut world, &code, callers, kill).await?;
         ensure!(winners.len() == 1, "{} of {callers} callers consumed the code", winners.len());
 
-        // The winner's retries get the same response from every node.
+        // If the caller that consumed the code retries its request, every node returns the original
+        // response.
         for tenant in tenants(&world)? {
             let retry = tenant
                 .consume(valid_consumption(&code).request_id(winners[0]), CALL_TIMEOUT)
@@ -110,8 +111,8 @@ async fn code_is_consumed_once_despite_concurrency_and_leader_kills() -> Result<
             ensure!(record.value == "grant", "the retry did not return the code's value");
         }
 
-        // The wrong client gets the same refusal as before, so it can't learn that the code was
-        // used.
+        // A request from the wrong OAuth client gets the same refusal as it did before the code was
+        // consumed. So that client can't find out that the code was used.
         let refused = world.tenant()?.consume(wrong_client, CALL_TIMEOUT).await?;
         ensure!(refused == Consumed::Refused(Refusal::PreconditionFailed), "{refused:?}");
     }

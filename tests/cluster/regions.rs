@@ -103,8 +103,9 @@ async fn pipelined_script_counts_only_once_towards_the_rate_limit() -> Result<()
     let mut connection =
         connect_redis(&world, (world.cluster.leader(STARTUP_TIMEOUT).await? + 1) % 3).await?;
 
-    // The 40 scripts don't fit into one log entry, so the node tries to batch most of them several
-    // times. Counting each attempt would exceed the limit of 50.
+    // The 40 scripts don't fit into one log entry, so most of them need several attempts to get
+    // into a batch. If the node counted each attempt, it would exceed the rate limit of 50 per
+    // second.
     let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
     let counts =
         increment(&mut connection, &keys.iter().map(String::as_str).collect::<Vec<_>>()).await?;
@@ -117,8 +118,8 @@ async fn script_queued_at_a_frozen_leader_does_not_run_after_later_commands() ->
     let mut world = start_multi_region(&[]).await?;
     let leader = world.cluster.leader(STARTUP_TIMEOUT).await?;
 
-    // Cause contention on the key. From then on, the followers forward scripts for this key to the
-    // leader.
+    // Run scripts on the same key from all nodes at once. After such conflicts, the followers
+    // forward scripts for this key to the leader instead of running them locally.
     let contend = (0..3).map(async |node| {
         let mut connection = connect_redis(&world, node).await?;
         for _ in 0..8 {
@@ -129,13 +130,14 @@ async fn script_queued_at_a_frozen_leader_does_not_run_after_later_commands() ->
     let mut connection = try_join_all(contend).await?.swap_remove((leader + 1) % 3);
 
     world.cluster.process(leader).freeze()?;
-    // The follower forwards this script to the frozen leader. It either runs under the next leader,
-    // or fails with an unknown outcome.
+    // The follower forwards this script to the frozen leader. The script then either runs once a
+    // new leader is elected, or fails with an unknown outcome.
     connection.ask(&[vec!["EVAL", INCREMENT_SCRIPT, "1", "shared"]]).await?;
     let set = connection.ask(&[vec!["SET", "shared", "1000"]]).await?;
     ensure!(set == [RedisAnswer::Ok], "{set:?}");
 
-    // If the old leader ran the queued script now, the next increment would return 1002.
+    // Resume the old leader, which must discard the script that is still queued there. If it ran
+    // that script, the increment below would return 1002 instead of 1001.
     world.cluster.process(leader).thaw()?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     let counts = increment(&mut connect_redis(&world, leader).await?, &["shared"]).await?;

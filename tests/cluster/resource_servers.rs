@@ -89,7 +89,8 @@ async fn child_process() -> Result<()> {
                     Verdict::Stale(_) => VerdictKind::Stale,
                 };
 
-                // Report each changed verdict, and the first verdict after a pause.
+                // Report the result of checking a session if it differs from the previous result,
+                // or if it is the first result since this process was paused.
                 let should_report =
                     last_verdicts[number].is_none_or(|(last_verdict, last_checked_ns)| {
                         last_verdict != verdict
@@ -111,7 +112,7 @@ fn session_name(number: usize) -> String {
 #[tokio::test]
 async fn paused_resource_server_never_accepts_a_revoked_session_after_the_staleness_limit()
 -> Result<()> {
-    // Pauses above and below the view's staleness limit.
+    // Some of these pauses are longer than the view's maximum staleness, and one is shorter.
     let pauses = [1_500, 2_500, 300, 1_200].map(Duration::from_millis);
     let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
@@ -137,7 +138,8 @@ async fn paused_resource_server_never_accepts_a_revoked_session_after_the_stalen
         let resumed_ns = clock_ns();
         server.process.thaw().await?;
 
-        // The server may still accept the session within the staleness limit, but never later.
+        // The resource server may still accept the ended session for up to `MAX_STALENESS` after
+        // the revocation, but never later.
         let stale_after_ns = revoked_ns + MAX_STALENESS.as_nanos();
         let mut first_verdict = None;
         while server.last_verdicts[number] != Some(VerdictKind::Denied) {

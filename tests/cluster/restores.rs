@@ -135,7 +135,8 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
     println!("predicates under way: {}", created["kinds"]["predicate"]);
     let mut node = stop_and_restore(&mut world, &backup, &folder.path().join("new")).await?;
 
-    // In the tenant that was restored with `--keep`, every login has its state from the backup.
+    // In the tenant that was restored with `--keep`, every login is in the same state as at the
+    // time of the backup.
     let tenant = node.client.tenant(KEPT_TENANT)?;
     let logins = &kept_logins;
     for family in [&logins.european[0], &logins.european[FAMILIES_PER_REGION - 1]] {
@@ -151,14 +152,16 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
     }
     expect_refused(&tenant, &logins.suspended, RevocationCause::Suspension).await?;
 
-    // The sweep continues where the backup left it, and spares families that are created later.
+    // The restored node resumes the revocation's sweep from the point that it had reached in the
+    // backup. The sweep must not revoke families that are created after the revocation.
     let late = create_family(&tenant, in_region("alice", "eu")).await?;
     ensure!(wait_for_sweep(&tenant, logins.revocation).await? == FAMILIES_PER_REGION as u64);
     expect_active(&tenant, &late).await?;
     expect_refused(&tenant, &logins.european[1], RevocationCause::Predicate).await?;
     expect_active(&tenant, &logins.american[1]).await?;
 
-    // The restored suspension can be lifted, and the restored session still ends its family.
+    // After the restore, the suspended user can be resumed, and ending the session still revokes
+    // the family that is bound to it.
     tenant.resume(mallory(), CALL_TIMEOUT).await?;
     expect_active(&tenant, &logins.suspended).await?;
     let session = tenant.get_session("sid", Consistency::Linearizable, CALL_TIMEOUT).await?;
@@ -167,7 +170,8 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
     expect_refused(&tenant, &logins.bound, RevocationCause::Session).await?;
     expect_active(&tenant, &logins.unbound).await?;
 
-    // In the other tenant, the restore has revoked every login, whatever its earlier state.
+    // In the tenant that was restored without `--keep`, the restore has revoked every login,
+    // whatever its state in the backup.
     let tenant = node.client.tenant(TENANT)?;
     let logins = &default_logins;
     for issued in [&logins.european[0], &logins.american[0], &logins.bound, &logins.unbound] {
@@ -186,7 +190,8 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
     let error = tenant.create_family(bind, CALL_TIMEOUT).await.err();
     ensure!(matches!(error, Some(Error::Refused(Refusal::SessionDead { .. }))), "{error:?}");
 
-    // The suspension still applies. Lifting it permits new logins, but revives no old one.
+    // The user is still suspended after the restore. Resuming the user permits new logins, but the
+    // logins that the restore has revoked stay revoked.
     let suspended_login = NewFamily::new("mallory", CLIENT);
     let refused = tenant.create_family(suspended_login, CALL_TIMEOUT).await.err();
     ensure!(matches!(refused, Some(Error::Refused(Refusal::Suspended { .. }))), "{refused:?}");
@@ -279,7 +284,8 @@ async fn watcher_and_view_reload_from_a_snapshot_after_a_restore() -> Result<()>
     let verdict = view.check(&token_claims("alice", new_login.position));
     ensure!(verdict.allows(), "{verdict:?}");
 
-    // In the kept tenant, earlier revocations still apply, and other logins stay active.
+    // In the tenant that was restored with `--keep`, the revocations from before the backup still
+    // apply, and all other logins stay active.
     let restored = node.client.tenant(KEPT_TENANT)?;
     let new_login = create_family(&restored, NewFamily::new("erin", CLIENT)).await?;
     kept_view.fresh(new_login.position, STARTUP_TIMEOUT).await?;

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use crate::world::{CALL_TIMEOUT, CLIENT, TestWorld, rotate_context};
 
-/// The number of families to revoke, which exceeds the number of commands in a log entry.
+/// The number of families to revoke. It is larger than the number of commands that fit into one log
+/// entry.
 const FAMILIES: usize = 20_000;
 
 #[tokio::test]
@@ -88,7 +89,8 @@ async fn no_rotation_or_creation_escapes_a_concurrent_cutoff() -> Result<()> {
         let families = world.create_families(&subject, 60).await?;
         let origin = families.iter().map(|family| family.position).max().expect("sixty families");
 
-        // Race the cutoff against rotations, and against creations whose origin is before it.
+        // Revoke the subject while other calls rotate its tokens, and create families whose origin
+        // is before the revocation.
         let rotations = families.iter().enumerate().map(|(n, family)| {
             let tenant = tenants[n % 3].clone();
             async move { tenant.rotate(&family.token, rotate_context(), CALL_TIMEOUT).await }
@@ -104,7 +106,8 @@ async fn no_rotation_or_creation_escapes_a_concurrent_cutoff() -> Result<()> {
             tokio::join!(join_all(rotations), join_all(creations), revocation);
         let cutoff_position = revocation_result?;
 
-        // Each call either was refused, or preceded the cutoff, which then revoked its token.
+        // Each concurrent call must either have been refused, or have taken effect before the
+        // cutoff. In the second case, the cutoff has revoked the token that the call issued.
         let mut issued_tokens = Vec::new();
         for rotation in rotations {
             match rotation? {
@@ -149,7 +152,8 @@ async fn strict_tenant_rejects_conflicting_criteria_and_timestamps_in_seconds() 
     let ann = || Cut::of_subject("ann");
     let conflicting = ann().attribute("role", "admin").attribute("role", "owner");
 
-    // Only the strict tenant reports these mistakes. The ordinary tenant accepts them.
+    // The strict form of the tenant rejects contradictory criteria, and a timestamp in seconds
+    // instead of milliseconds. The ordinary form accepts the same requests.
     for criteria in [ann().subject("bob"), conflicting, ann().created_before(seconds)] {
         let strict = tenant.strict().revoke_where(criteria.clone(), CALL_TIMEOUT).await;
         assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{criteria:?}: {strict:?}");

@@ -37,8 +37,8 @@ async fn post_token(world: &TestWorld, path: &str, token: &str) -> Result<String
     Ok(response)
 }
 
-/// The offset of the secret in a decoded token, after version, kid, tenant tag, family and
-/// generation.
+/// The byte offset of the secret in a base64-decoded refresh token. The secret follows the version,
+/// the key id, the tenant tag, the family id and the generation.
 const SECRET_OFFSET: usize = 1 + 2 + 4 + 16 + 8;
 
 /// Returns a search pattern for each form in which a token could leak.
@@ -191,7 +191,8 @@ async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
     let secrets =
         PatternSet::new(tokens.iter().flat_map(leak_patterns).chain([secret]).chain(texts));
 
-    // Positive control: the search must find the subject, which the files do contain.
+    // Make sure that the search works at all: it must find the subject `alice`, which the files are
+    // known to contain.
     let subject = PatternSet::new([b"alice".to_vec()].into_iter());
 
     let mut searched = 0;

@@ -102,13 +102,14 @@ async fn no_call_on_a_session_succeeds_after_it_has_ended() -> Result<()> {
             }
         }
 
-        // The tokens that were issued just before the end are revoked, too.
+        // The tokens that were issued just before the session ended are revoked, too.
         for (n, token) in issued_tokens.iter().enumerate() {
             let response = tenants[n % 3].validate(token, Check::new(), CALL_TIMEOUT).await?;
             assert_eq!(revocation_cause(&response), Some(RevocationCause::Session), "{response:?}");
         }
 
-        // The response lists the clients to notify, and unbound families stay active.
+        // The response lists the OAuth clients to notify of the logout. Families that were not
+        // bound to the session stay active.
         let clients: Vec<_> = ended.clients.iter().map(|client| client.as_str()).collect();
         assert!(clients.contains(&CLIENT) && ended.next.is_none(), "{clients:?}");
         let rotated = tenants[1].rotate(&unbound.token, rotate_context(), CALL_TIMEOUT).await?;
@@ -156,7 +157,8 @@ async fn suspend_and_resume_take_effect_immediately_on_every_node() -> Result<()
         .await?;
     let target = || SubjectId::new("alice").map(Suspendable::Subject).context("a good id");
 
-    // Each round suspends, resumes and rotates through three different nodes.
+    // Each round uses three different nodes: one to suspend, one to resume, and one to rotate a
+    // token.
     for round in 0..9 {
         let suspension = tenants[round % 3].suspend(target()?, Some("fraud"), CALL_TIMEOUT).await?;
         assert!(!suspension.already);

@@ -82,9 +82,9 @@ async fn post(address: &str, path: &str, body: &Value) -> Result<Value> {
     Ok(serde_json::from_str(body)?)
 }
 
-/// Polls the nodes in turn until `expected_count` events have arrived. To imitate an unreliable
-/// receiver, it ignores one of every three responses, and acknowledges only half the events of
-/// another.
+/// Polls the nodes in turn until `expected_count` events have arrived. Imitates an unreliable
+/// receiver: of every three responses, one is ignored, and one has only half of its events
+/// acknowledged.
 async fn poll(
     nodes: Vec<String>,
     path: String,
@@ -125,8 +125,8 @@ async fn poll(
     unreachable!("the range is endless")
 }
 
-/// Receives pushed events. To force retries, it drops the connection for one of every eight
-/// requests, and responds with 503 to another.
+/// Acts as a receiver of pushed events. To force the cluster to retry, two of every eight requests
+/// fail: one by a dropped connection, and one with the status 503.
 async fn serve_pushes(listener: TcpListener, received: Arc<Mutex<ReceivedEvents>>) -> Result<()> {
     for round in 0_usize.. {
         let (stream, _) = listener.accept().await?;
@@ -226,7 +226,8 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
         }
 
         let mut received = received.lock().expect("the lock is not poisoned");
-        // A slow delivery doesn't block later ones, so restore the order by sorting the event ids.
+        // These events may arrive out of order, because a slow delivery doesn't block later
+        // deliveries. Sorting the event ids gives the order in which the events occurred.
         received.order.sort_unstable();
         ensure!(
             received.session_ids() == ended,

@@ -43,8 +43,9 @@ fn write_capped_launcher(binary: &Path, script: PathBuf) -> Result<PathBuf> {
     Ok(script)
 }
 
-/// Waits until a majority of the nodes has crashed, and kills the remaining node, which may never
-/// learn that the entry is committed.
+/// Waits until the harmful command has crashed a majority of the nodes, and then kills the
+/// remaining node. That node may never crash by itself, because it may never learn that the command
+/// is committed.
 async fn wait_for_majority_crash(cluster: &mut Cluster) -> Result<()> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     while (0..3).filter(|node| cluster.process(*node).is_running()).count() > 1 {
@@ -107,16 +108,18 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     let cluster = &mut world.cluster;
     wait_for_majority_crash(cluster).await?;
 
-    // The current build crashes on the committed entry, too, but logs the command's id.
+    // The current build also crashes when it applies the harmful command, but it logs that
+    // command's id.
     (0..3).try_for_each(|node| cluster.upgrade(node, &new_launcher))?;
     wait_for_majority_crash(cluster).await?;
 
-    // A node may crash before its watchdog thread logs the command. It then logs the command at its
-    // next start, so start the nodes once more.
+    // A node may crash before its watchdog thread has logged which command exhausted the memory. In
+    // that case the node logs the command at its next start, so start all nodes once more.
     (0..3).try_for_each(|node| cluster.restart(node))?;
     wait_for_majority_crash(cluster).await?;
 
-    // Find the id as the manual does, with a stub for `journalctl` that prints the nodes' logs.
+    // Find the id of the harmful command with the manual's shell commands. `journalctl` is replaced
+    // by a shell function that prints the nodes' logs.
     let journalctl_stub =
         format!("journalctl() {{ cat {}/node-*/log; }}\n", cluster.dir().display());
     let lines =
@@ -151,8 +154,8 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
         shell(dir, &format!("{journalctl_stub}journalctl | grep 'skips a command'")).await?;
     ensure!(lines.contains(id) && lines.contains("repeat that"), "{lines}");
 
-    // After a kill, the nodes apply the entry again. They must still skip the command, although the
-    // setting has been removed.
+    // After being killed, the nodes apply the log entry with the harmful command again. They must
+    // still skip that command, although the setting that named it has been removed.
     cluster.kill_together(&[0, 1, 2]).await?;
     shell(dir, "sed -i '/^skip_commands/d' jeton.toml").await?;
 
@@ -168,7 +171,8 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     (0..3).try_for_each(|node| cluster.restart(node))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
 
-    // Every node has the earlier data, and none of the transaction's copies.
+    // Every node still has the data from before the skipped transaction, and has none of the keys
+    // that the transaction would have created.
     for node in 0..3 {
         let tenant = world.tenant_on(node)?;
         for (family, is_active) in [(&active, true), (&revoked, false)] {

@@ -57,8 +57,8 @@ fn spawn_stampede(
         .collect()
 }
 
-/// Waits for all callers. Returns how many of them rotated, the set of distinct successor tokens as
-/// text, and the last caller's successor.
+/// Waits for all callers. Returns the number of callers whose refresh was a rotation rather than a
+/// replay, the distinct successor tokens as text, and the successor that the last caller received.
 async fn join_callers(callers: Callers) -> Result<(usize, BTreeSet<String>, RefreshToken)> {
     let mut rotated = 0;
     let mut successors = BTreeSet::new();
@@ -102,7 +102,8 @@ async fn stampede_causes_one_rotation_and_at_most_five_commands() -> Result<()> 
 async fn stampede_yields_one_successor_when_the_leader_is_killed() -> Result<()> {
     let mut world = TestWorld::new(NO_MAINTENANCE_FLAGS).await?;
     let mut token = world.create_families("bob", 1).await?.remove(0).token;
-    // Kill the leader before any response, after the first, and after a third of them.
+    // Run three rounds, which kill the leader before any caller has a response, after the first
+    // response, and after a third of the callers have a response.
     for killed_after in [0, 1, CALLERS / 3] {
         let leader = world.cluster.leader(CALL_TIMEOUT).await?;
         let tenants: Vec<Tenant> = world

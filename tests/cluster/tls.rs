@@ -108,7 +108,8 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
     let token = token.with_context(|| format!("no token: {printed}"))?.to_owned();
 
     let key = std::fs::read_to_string(dir.path().join("web.key"))?;
-    // Refuse a caller without credentials, with an unknown key, without TLS, or without the role.
+    // The cluster must refuse a caller that has no credentials, presents an unknown API key,
+    // doesn't use TLS, or lacks the required role.
     for (env_setup, message) in [
         ("unset JETON_TLS_CERT JETON_TLS_KEY", "has access control"),
         (

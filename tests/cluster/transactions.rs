@@ -143,7 +143,8 @@ async fn token_reuse_revokes_the_family_and_rolls_back_the_transaction() -> Resu
     let StoppedBy::Refused(Refusal::Reused(reuse)) = stopped.why else { bail!("{stopped:?}") };
     ensure!(reuse.revoked, "{reuse:?}");
 
-    // The revocation persists, although the transaction's other steps are rolled back.
+    // The family stays revoked for the token's reuse, although the transaction's other steps are
+    // rolled back.
     for tenant in &tenants {
         ensure!(!is_active(tenant, &second).await?, "the family is still active");
         ensure!(read_record(tenant, "consent", "alice").await?.is_none(), "the record exists");
@@ -225,7 +226,8 @@ async fn request_id_applies_to_the_whole_transaction() -> Result<()> {
     let other = send(2, "two").await;
     ensure!(matches!(other, Err(Error::Refused(Refusal::NameReused))), "{other:?}");
 
-    // A single step must not have a request id of its own.
+    // Only the transaction as a whole may have a request id. A step that has its own request id is
+    // rejected.
     let step_with_id = consent("three").request_id(RequestId([8; 16]));
     let error = tenants[0].transact().then(Step::put_record(step_with_id)).send(CALL_TIMEOUT).await;
     let Err(Error::InvalidArgument { violations }) = error else { bail!("{error:?}") };
@@ -289,8 +291,9 @@ async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
     Ok(())
 }
 
-/// Holders sleep, some past their lease's expiry, and then write the guarded record while leaders
-/// are killed. Fences must never decrease from version to version.
+/// Each caller acquires a lock, sleeps, and then writes the record that the lock protects, while
+/// leaders are being killed. Some callers sleep until their lease has expired. No version of the
+/// record may have a lower fence than the version before it.
 #[tokio::test]
 async fn slow_holders_never_overwrite_later_holders() -> Result<()> {
     const HOLDERS: usize = 6;

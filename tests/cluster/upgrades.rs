@@ -100,7 +100,7 @@ async fn reads_continue_when_a_member_fails_during_an_upgrade() -> Result<()> {
     let mut cluster = Cluster::start(spec(&released))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
 
-    // Leave only a new leader and an old follower running.
+    // Leave only two nodes running: a leader on the new release, and a follower on the old release.
     restart_with(&mut cluster, 1, &binary()?).await?;
     make_leader(&cluster, 1).await?;
     cluster.kill(2).await?;
@@ -150,14 +150,14 @@ async fn upgrade_under_load(version: &str) -> Result<()> {
     for node in 0..world.cluster.len() {
         restart_with(&mut world.cluster, node, &new_binary).await?;
 
-        // Provoke a refusal whose message is stored in the state. If the releases worded it
-        // differently, the replicas would diverge.
+        // Provoke a refusal whose error message is stored in the replicated state. If the old and
+        // the new release worded that message differently, the nodes' states would diverge.
         let mismatched = NewFamily::new("bob", "web").session("alices");
         let refused = world.tenant()?.create_family(mismatched, CALL_TIMEOUT).await.is_err();
         ensure!(refused, "bob's family was bound to alice's session");
 
-        // Only the new level supports the issue time of a DPoP proof, but an upgraded node must
-        // already accept requests that contain it.
+        // The cluster can use the issue time of a DPoP proof only once its level has risen. Until
+        // then, an upgraded node must nevertheless accept requests that contain an issue time.
         let tenant = world.tenant_on(node)?;
         let long_ago = jeton_client::UnixMs(1);
         let seen =
@@ -180,7 +180,8 @@ async fn upgrade_under_load(version: &str) -> Result<()> {
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
-/// Waits until `node` reports no problems. Mixed releases must not count as a problem.
+/// Waits until `node` reports no problems. The node must not report it as a problem that the
+/// members run different releases.
 async fn wait_healthy(cluster: &Cluster, node: usize) -> Result<()> {
     let deadline = Instant::now() + CALL_TIMEOUT;
     // A new leader needs a moment to get responses from all members.
@@ -221,14 +222,16 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
         let second = (first + 1) % 3;
         let last = (first + 2) % 3;
 
-        // Run an old leader with a new follower, and then a new leader with old followers.
+        // First test a leader on the old release with an upgraded follower. Then test an upgraded
+        // leader with followers on the old release.
         restart_with(cluster, second, &new_binary).await?;
         make_leader(cluster, first).await?;
         wait_for_rotations(&recorder, 200).await?;
         make_leader(cluster, second).await?;
         wait_for_rotations(&recorder, 200).await?;
 
-        // A rollback is possible until the level has risen.
+        // A node can be rolled back to the old release as long as the cluster's level has not
+        // risen.
         restart_with(cluster, second, &released).await?;
         wait_for_rotations(&recorder, 200).await?;
 
@@ -238,8 +241,9 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
             wait_healthy(cluster, node).await?;
         }
 
-        // Two of three nodes run the new build. Let one of them lead long enough to learn all
-        // members' levels. It must not raise the level while an old member remains.
+        // Two of the three nodes now run the new build. Let one of them lead long enough to learn
+        // which level each member supports. That leader must not raise the cluster's level while
+        // the third node runs the old release.
         make_leader(cluster, first).await?;
         let deadline = Instant::now() + Duration::from_secs(4);
         while Instant::now() < deadline {
@@ -336,7 +340,8 @@ async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_r
     wait_for_latest_level(&world.cluster).await?;
     load.wait_for_rotations(200).await?;
 
-    // A rollback now fails, even on a node that never saw the entry that raised the level.
+    // Rolling a node back to the old release now fails, even if the node never received the log
+    // entry that raised the level.
     write_base_files(&world.cluster).await?;
     world.cluster.stop(2, CALL_TIMEOUT).await?;
     world.cluster.upgrade(2, &released)?;

@@ -161,7 +161,8 @@ async fn view_denies_a_token_soon_after_its_revocation() -> Result<()> {
         slowest = slowest.max(committed.elapsed());
     }
 
-    // The target is one second, but it isn't asserted, because this machine may be busy.
+    // A view should deny a token within one second of its revocation. The test only prints the
+    // delay, because a busy machine may exceed that target.
     println!("a view denied within {slowest:?} of the response to the revocation");
     world.cluster.stop_all(CALL_TIMEOUT).await
 }

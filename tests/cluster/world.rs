@@ -76,7 +76,7 @@ impl TestWorld {
         Ok(self.clients[0].tenant(TENANT)?)
     }
 
-    /// Returns a tenant handle that is pinned to `node`.
+    /// Returns a tenant handle that sends its calls only to `node`.
     pub fn tenant_on(&self, node: usize) -> Result<Tenant> {
         Ok(self.cluster.client(node)?.tenant(TENANT)?)
     }
@@ -101,7 +101,8 @@ impl TestWorld {
         let mut previous_count = None;
         loop {
             let count = self.cluster.status(leader).await?.commands_applied;
-            // Poll until two readings agree, because retried calls may still be waiting in the log.
+            // Poll until two consecutive counts are equal. Duplicate commands from retried calls
+            // may still be waiting to be applied.
             if previous_count.replace(count) == Some(count) {
                 return Ok(count);
             }

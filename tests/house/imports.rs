@@ -186,9 +186,10 @@ fn only_the_codec_uses_bincode() {
     }
 }
 
-/// The only server files that may propose commands to Raft. Callers' commands must pass admission
-/// control and use its permit. The audit log can't, because it is in a lower layer, and it only
-/// proposes its own last line.
+/// The only source files of the server that may propose commands to Raft. A caller's command must
+/// pass admission control, and is proposed through the resulting permit. The audit log is the
+/// exception: it is in a lower layer than admission control, and proposes only commands that record
+/// its own last line.
 const PROPOSERS: [&str; 2] =
     ["crates/server-base/src/admission/permit.rs", "crates/server-base/src/audit.rs"];
 

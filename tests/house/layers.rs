@@ -15,8 +15,9 @@ use std::path::Path;
 /// revocations update both families and sessions.
 const CYCLE_MARKER: &str = "// The rules that depend on each other.";
 
-/// The file in core whose macro lists the type of each row kind. It is exempt from the check,
-/// because only higher layers expand the macro's references to those types.
+/// The file in the core crate whose macro lists the type of each row kind. The file is exempt from
+/// the layer check: it names types of higher layers, but only those layers expand the macro in a
+/// way that uses the types.
 const ROW_KINDS_FILE: &str = "rows/kinds.rs";
 
 /// Returns the maximum number of top-level modules in a crate. `x.rs` and `x/` count as one.
@@ -31,7 +32,8 @@ fn top_level_modules_max(name: &str) -> Option<usize> {
 /// The Rust files of a crate, by their paths below `src`.
 type Sources = BTreeMap<String, String>;
 
-/// Maps each top-level module to the modules that it imports, each with one importing file.
+/// For each top-level module, the modules that it imports. Each imported module maps to one file
+/// that contains such an import, as an example for error messages.
 type Imports<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
 
 #[test]

@@ -33,7 +33,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(300);
 pub struct Callers {
     pub control: Rc<FaultControl>,
     pub cluster: ClusterConfig,
-    /// One client per voter, pinned to that voter.
+    /// One client for each voter. Each client sends its calls only to that voter.
     pub clients: Vec<Client>,
     /// A client that can use any voter.
     pub cluster_client: Client,
@@ -77,7 +77,7 @@ impl Callers {
         Ok(self.cluster_client.tenant(TENANT)?)
     }
 
-    /// Returns a tenant handle that is pinned to `node`.
+    /// Returns a tenant handle that sends its calls only to `node`.
     pub fn tenant_on(&self, node: usize) -> Result<Tenant> {
         Ok(self.clients[node - 1].tenant(TENANT)?)
     }
@@ -116,7 +116,8 @@ impl Callers {
             never = self.track_leader() => match never {},
         }
 
-        // The liveness check stops the random faults. The later checks request specific faults.
+        // The liveness check ends the injection of random faults. Each check after it requests the
+        // specific faults that it needs.
         invariants::liveness::verify(self).await?;
         invariants::late_copies::verify(self).await?;
         invariants::latency::verify(self).await?;
@@ -128,8 +129,8 @@ impl Callers {
         invariants::replicas::verify(self).await
     }
 
-    /// Runs the workload `kind` in rounds, each on a new object such as a family or a lock, until
-    /// the seed's minimum number of operations is reached.
+    /// Runs the workload with the index `kind` repeatedly, each time on a new object such as a
+    /// family or a lock. Stops when the simulation has reached its minimum number of operations.
     async fn run_workload(&self, kind: usize) -> Result<()> {
         let mut tenants = vec![self.tenant()?];
         for node in 1..=self.cluster.voters {
@@ -137,7 +138,9 @@ impl Callers {
         }
 
         for round in 0.. {
-            // Skip removed nodes, whose calls would time out. The handle at index 0 uses all nodes.
+            // Leave out the nodes that were removed from the cluster, because calls to them would
+            // time out. `tenants[0]` may call any node, and each other `tenants[n]` calls only node
+            // `n`.
             let voters = self.initial_voters();
             let serving = std::iter::once(0).chain(voters.iter().copied());
             let serving: Vec<Tenant> = serving.map(|node| tenants[node].clone()).collect();
@@ -202,8 +205,8 @@ impl Callers {
         (1..=self.cluster.voters + 1).find(|node| peer_address(*node).to_string() == peer)
     }
 
-    /// Adds the spare node, if the seed has one, transfers leadership to it, and removes another
-    /// node.
+    /// If this simulation changes the membership, adds the spare node to the cluster, transfers the
+    /// leadership to that node, and removes another node.
     pub async fn change_members(&self) -> Result<()> {
         if !self.cluster.changes_members {
             return Ok(());
@@ -231,7 +234,8 @@ impl Callers {
         let _ = self.cluster_client.admin().transfer_leader(Some(id), CALL_TIMEOUT / 10).await;
         self.control.member_changes.set(1);
 
-        // Remove one of the initial followers, as soon as no workload uses it.
+        // Remove one of the followers that were initial members, as soon as no workload sends calls
+        // to that node.
         let (_, status) = self.leader_status().await?;
         let leaving = status.members.iter().find(|member| !member.leader && member.node_id != id);
         let leaving = leaving.context("there is no follower to remove")?;

@@ -13,7 +13,7 @@ pub enum FaultRequest {
     HealAll,
     /// Partitions this node from the others.
     Isolate(usize),
-    /// Holds the callers' messages to this node until `HealAll`.
+    /// Delays all messages from the callers to the given node, until `HealAll` is requested.
     Delay(usize),
     /// Freezes this node until `HealAll`, leaving requests in its sockets.
     Freeze(usize),
@@ -36,9 +36,10 @@ pub struct FaultControl {
     pub removed: RefCell<BTreeSet<usize>>,
     /// The nodes that each workload is currently using.
     pub nodes_in_use: RefCell<BTreeMap<usize, BTreeSet<usize>>>,
-    /// Whether any node's clock has been skewed during the run. If so, items may expire late: after
-    /// an outage of all nodes, the leader uses the earlier of two voters' clocks until the third
-    /// voter reports its time.
+    /// Whether any node's clock has been skewed during the run. If so, records and keys are allowed
+    /// to expire late. After an outage of all nodes, the leader uses the earlier of two voters'
+    /// clocks until the third voter reports its time, so one slow clock can hold back the cluster's
+    /// time.
     pub clock_was_skewed: Cell<bool>,
     /// The number of operations that the callers have completed.
     pub operations: Cell<usize>,

@@ -32,13 +32,14 @@ const FAULT_DURATION_MAX: Duration = Duration::from_secs(5);
 const QUICK_RESTART_DELAY_MS: std::ops::Range<u64> = 0..100;
 /// The free space that remains on a full disk.
 const FULL_DISK_FREE_BYTES: std::ops::Range<u64> = 0..600_000;
-/// The time for which nodes rely on a peer's last clock report, plus a margin. After correcting one
-/// clock, the injector waits this long before it skews another. Otherwise the nodes would see two
-/// skewed clocks at once.
+/// How long nodes keep using the time that a peer last reported, plus a margin. After correcting
+/// one node's clock, the fault injector waits this long before it skews another clock. Otherwise
+/// the nodes would still use the old report, and see two skewed clocks at once.
 const CLOCK_REPORT_TTL: Duration = Duration::from_millis(3_500);
-/// The bounds from which a clock fault picks its maximum skew.
+/// The possible limits for an injected clock skew. Each clock fault picks one limit, and then a
+/// random skew within it.
 const CLOCK_SKEW_BOUNDS_MS: [i64; 3] = [5_000, 3_600_000, 86_400_000];
-/// The percentage of faults that also freeze a node, in long seeds.
+/// In long simulations, the percentage of injected faults that are combined with freezing a node.
 const FREEZE_PERCENT: u32 = 10;
 
 /// The kinds of injected faults.
@@ -56,7 +57,8 @@ enum FaultKind {
     Clock,
 }
 
-/// The faults of one round. All are injected, in random order, before the next round starts.
+/// The faults that the injector cycles through. It injects all of them in random order, and then
+/// starts again.
 const FAULT_ROUND: [FaultKind; 13] = [
     FaultKind::Crash,
     FaultKind::Crash,
@@ -90,8 +92,9 @@ enum ScheduledAction {
     /// Crashes a machine whose disk has already stopped.
     Crash(usize),
     Start(usize),
-    /// Skews a node's clock by the given milliseconds. The action is delayed by
-    /// [`CLOCK_REPORT_TTL`], so that the peers' reports of the previous skew have expired.
+    /// Skews a node's clock by the given number of milliseconds. This action runs
+    /// [`CLOCK_REPORT_TTL`] after the previously skewed clock was corrected, when the nodes no
+    /// longer use that clock's incorrect reports.
     Clock(usize, i64),
     HealPartition,
     RepairDisk(usize),
@@ -109,15 +112,17 @@ pub struct FaultInjector {
     machines: Vec<Rc<Machine>>,
     control: Rc<FaultControl>,
     next_fault_at: Duration,
-    /// The length of the fault-free window in which a majority can recover.
+    /// The length of the regular pauses in fault injection, in which a majority of the nodes can
+    /// recover.
     recovery_window: Duration,
-    /// The time at which the next recovery window is due.
+    /// The time at which fault injection next pauses, so that the cluster can recover.
     next_recovery_at: Duration,
     scheduled: Vec<(Duration, ScheduledAction)>,
     blocked_links: Vec<BlockedLink>,
     /// The number of faults injected so far.
     injected: u64,
-    /// The faults that remain in this round.
+    /// The kinds of faults that are still to be injected before the list of all faults is shuffled
+    /// and used again.
     round: Vec<FaultKind>,
     is_disabled: bool,
     /// Whether nodes are also frozen at random, and not only on request.
@@ -178,8 +183,9 @@ impl FaultInjector {
 
         match self.control.pending_request() {
             None if self.is_disabled || now() < self.next_fault_at => {}
-            // Pause the faults regularly, so that every call can succeed within `CALL_TIMEOUT`. The
-            // recovery window starts when all current faults have ended.
+            // Regularly stop injecting faults for a while, so that every call can succeed within
+            // `CALL_TIMEOUT`. The pause is counted from the time at which all current faults have
+            // ended.
             None if now() >= self.next_recovery_at => {
                 if self.scheduled.is_empty() {
                     self.record_event(format_args!("a majority can recover"));
@@ -198,8 +204,8 @@ impl FaultInjector {
                 for (_, action) in std::mem::take(&mut self.scheduled) {
                     self.run_action(sim, action);
                 }
-                // Run the actions again, because each crash in the loop above has scheduled a
-                // restart.
+                // Run the scheduled actions a second time, because each crash in the loop above has
+                // scheduled a restart.
                 for (_, action) in std::mem::take(&mut self.scheduled) {
                     self.run_action(sim, action);
                 }
@@ -380,8 +386,8 @@ impl FaultInjector {
         (1..=self.machines.len()).chain([CALLERS_HOST]).filter(move |other| *other != node)
     }
 
-    /// Picks the links to block for a partition that involves node `first`. The callers' host takes
-    /// part in half of the partitions.
+    /// Picks the network links to block for a partition that involves node `first`. In half of the
+    /// partitions, links of the host that runs the callers can be blocked, too.
     fn pick_partition(&self, first: usize) -> Vec<BlockedLink> {
         let mut nodes: Vec<usize> = self.machines.iter().map(|machine| machine.number).collect();
         nodes.extend(chance(50).then_some(CALLERS_HOST));

@@ -41,15 +41,17 @@ const SEED_ENV: &str = "JETON_SIMULATION_SEED";
 /// The environment variable that selects a planted fault: a deliberate bug that the simulation must
 /// detect.
 const FAULT_ENV: &str = "JETON_SIMULATION_FAULT";
-/// The short seeds that the tests always run. A planted fault counts as detected if it makes one of
-/// them fail.
+/// The seeds of the short simulations that run in every test run. A deliberate bug (planted fault)
+/// counts as detected if it makes one of these simulations fail.
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
-/// Seeds that the tests run for local checks and their planted faults.
+/// The seeds that simulate local checks (token checks that a node serves from its own state) in
+/// every test run. They are also used to detect the deliberate bugs in local checks.
 const LOCAL_SEEDS: [u64; 3] = [1_000_012, 1_000_026, 1_000_001];
-/// Seeds that the tests run for long outages and their faults.
+/// The seeds that simulate long outages in every test run. They are also used to detect the
+/// deliberate bugs in the handling of outages.
 const OUTAGE_SEEDS: [u64; 1] = [2_000_000];
-/// The planted faults that the first of [`SEEDS`] doesn't detect. Each comes with a seed that is
-/// likely to detect it, and that is tried first.
+/// The deliberate bugs (planted faults) that a simulation with the first seed in [`SEEDS`] doesn't
+/// detect. Each bug is paired with a seed that is likely to detect it, which the test tries first.
 const LIKELY_SEEDS: [(Fault, u64); 7] = [
     (Fault::DivergentReplica, 11),
     (Fault::ForgottenReply, 1),
@@ -59,9 +61,11 @@ const LIKELY_SEEDS: [(Fault, u64); 7] = [
     (Fault::UnsyncedPromise, 1),
     (Fault::WallTimeLease, 6),
 ];
-/// The number of short seeds that run twice, to check determinism.
+/// The number of short simulations that run twice with the same seed, to check that they are
+/// deterministic.
 const REPEATED_SEED_COUNT: usize = 2;
-/// The number of seeds at the end of `seeds.txt` that always run.
+/// `seeds.txt` lists the seeds that have exposed bugs. This number of seeds at the end of that file
+/// is simulated in every test run.
 const RECENT_REGRESSION_COUNT: usize = 2;
 const FAULTS_DISABLED_MESSAGE: &str =
     "a release build needs --features jeton-core/planted-faults for this";
@@ -69,15 +73,17 @@ const FAULTS_DISABLED_MESSAGE: &str =
 /// A test case, listed and filtered as in Rust's standard test harness.
 struct Test {
     check: Check,
-    /// Whether the test is slow. Slow tests count as ignored, and run in the scheduled checks.
+    /// Whether the test is so slow that it runs only in the scheduled CI checks. An ordinary test
+    /// run reports it as ignored.
     is_scheduled: bool,
 }
 
 /// The condition that a test checks.
 enum Check {
-    /// The seed passes. With `repeat`, a second run must give the same report.
+    /// The simulation with this seed must pass. If `repeat` is set, it runs twice, and both runs
+    /// must produce the same report.
     Seed { seed: u64, repeat: bool },
-    /// One of the seeds fails while this fault is planted.
+    /// With this deliberate bug enabled, the simulation must fail for at least one seed.
     Planted(Fault),
 }
 

@@ -58,12 +58,14 @@ pub struct ClusterConfig {
     pub changes_members: bool,
     /// Whether all members run a release that supports the Redis protocol.
     pub supports_redis: bool,
-    /// Whether callers test local checks instead of running the workloads.
+    /// Whether this simulation tests the token checks that a node serves from its own state,
+    /// instead of running the usual workloads.
     pub local_checks: bool,
-    /// Whether the callers only test long outages. Sweeps and digests are then disabled, so that
-    /// their log entries don't mask an idle period.
+    /// Whether this simulation tests only long outages. Periodic sweeps and state digests are then
+    /// disabled, because the test needs periods in which nothing is written to the log.
     pub only_outages: bool,
-    /// The minimum number of workload calls. Each workload runs on at least one object.
+    /// The minimum number of calls that the workloads make. Regardless of this number, each
+    /// workload tests at least one object, such as a family or a lock.
     pub operations_min: usize,
 }
 
@@ -71,9 +73,11 @@ pub struct ClusterConfig {
 #[derive(Default)]
 struct SimulatedClock {
     ahead_ms: AtomicI64,
-    /// How much slower the uptime clock runs than the nodes' timers, in percent.
+    /// The percentage by which this node's uptime clock runs slower than the simulated time that
+    /// drives all timers.
     drift_percent: u32,
-    /// The time at which the process was frozen. The clock shows this time until it resumes.
+    /// If the node's process is frozen, the time at which the freeze began. The clock keeps showing
+    /// that time until the process resumes.
     frozen_since: Mutex<Option<Duration>>,
 }
 

@@ -1,4 +1,4 @@
-//! The network latencies between nodes in multi-region seeds.
+//! The network latencies between nodes, for simulations in which the cluster spans several regions.
 
 use std::time::Duration;
 
@@ -42,7 +42,8 @@ impl Regions {
         Duration::from_millis(self.0[0])
     }
 
-    /// Sets the latency of every link. Links between the callers and a node have only jitter.
+    /// Sets the latency of every simulated network link. A link between the callers' host and a
+    /// node gets no fixed latency, only a small random delay.
     pub fn set_latencies(self, sim: &Sim<'_>, nodes: usize) {
         let set = |a, b, round_trip: Duration| {
             sim.set_link_latency(address(a), address(b), round_trip / 2);

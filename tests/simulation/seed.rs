@@ -23,11 +23,13 @@ use crate::{work, world};
 
 /// The delay before the first fault, which lets the cluster form.
 const FIRST_FAULT_DELAY: Duration = Duration::from_secs(3);
-/// The first long seed. Lower seeds are short enough for the ordinary tests.
+/// The lowest seed that selects a long simulation. The simulations of lower seeds are short enough
+/// for the ordinary test suite.
 const FIRST_LONG_SEED: u64 = 100;
-/// The first seed that tests local checks.
+/// The lowest seed whose simulation tests the token checks that a node serves from its own state.
 const FIRST_LOCAL_CHECKS_SEED: u64 = 1_000_000;
-/// The first seed that only tests outages longer than the grace.
+/// Simulations with this seed or a higher one test only cluster outages that last longer than a
+/// token's grace.
 const FIRST_OUTAGE_SEED: u64 = 2_000_000;
 /// The simulated time after which a run counts as hung.
 const SIMULATION_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -79,7 +81,7 @@ fn simulate(seed: u64) -> Result<Report> {
     world::init(seed);
     work::install();
 
-    // Derive the cluster's configuration from the seed.
+    // Choose the cluster's configuration with the seeded random generator.
     let delay_ms = choose(|rng| *[1, 5, 20, 75, 150].choose(rng).unwrap_or(&1));
     let has_regions = seed % 2 == 1;
     let mut cluster = ClusterConfig {

@@ -11,8 +11,8 @@ use tokio::runtime::{Handle, Id};
 
 use crate::world::{chance, choose};
 
-/// The fsync delay that stands for a stalled disk. Other delays are upper bounds for a random
-/// delay, but every fsync takes exactly this long.
+/// The fsync delay that simulates a stalled disk. With this value, every fsync takes exactly this
+/// long. Any other value is only the upper bound of a random delay.
 pub const STALLED_FSYNC_MS: u64 = 1_000;
 
 thread_local! {
@@ -38,13 +38,14 @@ fn schedule(name: &str, work: Work) {
         .with_borrow(|delays| delays.get(&runtime.id()).map_or(0, |delay| delay.get()));
     let delay_max_ms = match name {
         "jeton-log" => fsync_delay_ms.max(3),
-        // While the disk is full, this job retries in a loop, so give it a longer delay.
+        // The job that prepares a spare log segment retries in a loop while the disk is full. Allow
+        // a longer delay for it, to slow down that loop.
         "jeton-log-spare" => fsync_delay_ms.max(50),
         _ => 2,
     };
 
-    // Draw this random value even for a stalled disk, which ignores it, so that existing seeds keep
-    // their random sequence.
+    // A stalled disk doesn't use this random value. Draw it anyway, because skipping it would
+    // change all later random values, and recorded seeds would no longer reproduce their runs.
     let is_immediate = chance(60);
     let delay_ms = if delay_max_ms == STALLED_FSYNC_MS {
         STALLED_FSYNC_MS

@@ -42,8 +42,9 @@ pub fn choose<T>(choice: impl FnOnce(&mut StdRng) -> T) -> T {
     RNG.with_borrow_mut(choice)
 }
 
-/// Runs `choices` with a random generator that depends only on the seed and `nth`. Its results then
-/// stay the same if other code draws more or fewer random numbers.
+/// Runs `choices` with a separate random generator that depends only on the simulation's seed and
+/// on `nth`. So the random values in `choices` don't change when other code draws more or fewer
+/// random numbers.
 pub fn with_independent_rng(nth: u64, choices: impl FnOnce()) {
     let independent = StdRng::seed_from_u64(SEED.get() ^ ((nth + 1) << 32));
     let previous = RNG.replace(independent);

@@ -40,9 +40,11 @@ pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool
     remaining.is_some()
 }
 
-/// Counts the list and map entries of an encoded message, and subtracts their weight from
-/// `remaining`. Returns `None` if the message is malformed or exceeds the limit. Only exceeding the
-/// limit sets `remaining` to `None`.
+/// Counts the list and map entries of an encoded message, and subtracts each entry's weight from
+/// the allowance in `remaining`.
+///
+/// Returns `None` if the message is malformed or the allowance is exceeded. To distinguish the two
+/// cases, `remaining` is set to `None` only if the allowance is exceeded.
 fn count_parts(
     message_index: usize,
     mut bytes: &[u8],

@@ -43,11 +43,12 @@ pub enum Query {
     Sessions(SessionPageQuery),
     /// A page of a session's clients.
     SessionClients(ClientPageQuery),
-    /// The result of a single flight.
+    /// The result that a lock's holder publishes for the callers that wait for its work (a *single
+    /// flight*).
     Flight(FlightQuery),
     /// The holder of a lock.
     Lock(LockName),
-    /// The match counts of a revocation's dry run.
+    /// The number of logins that a revocation would match. This is the revocation's dry run.
     Matching(Box<RevokeWhere>),
     /// The state of a revocation.
     Revocation(Position),
@@ -55,12 +56,13 @@ pub enum Query {
     Record {
         /// The record's kind.
         kind: RecordKind,
-        /// Selects the record by its primary key, or as the newest record with an index key.
+        /// Selects the record: either by its primary key, or by an index key. If several records
+        /// share the index key, the newest is selected.
         by: RecordName,
         /// Whether to return the record even if one of its roots is suspended.
         include_suspended: bool,
     },
-    /// A page of the records that have an index key.
+    /// One page of the records that are indexed under a given index key.
     Records(RecordPageQuery),
 }
 
@@ -99,7 +101,7 @@ pub struct ClientPageQuery {
     pub rows_max: u32,
 }
 
-/// A query for one page of the records with an index key.
+/// A query for one page of the records that are indexed under a given index key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RecordPageQuery {
     /// The kind of the records.
@@ -114,12 +116,14 @@ pub struct RecordPageQuery {
     pub include_suspended: bool,
 }
 
-/// A query for the result of a single flight.
+/// A query for the result of a *single flight*: work that one caller does under a lock, and whose
+/// result it shares with all callers that wait for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlightQuery {
     /// The lock whose holder computes the result.
     pub lock: LockName,
-    /// Only a result with a higher fence than this is accepted.
+    /// The query accepts a result only if the lock holder that published it had a higher fence than
+    /// this value.
     pub after: Fence,
     /// How long to wait for the lock's holder to publish the result.
     pub wait: DurationMs,

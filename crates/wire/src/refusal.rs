@@ -109,8 +109,8 @@ fn encode_as_data(refusal: Refusal) -> v1::Refusal {
         }
         Refusal::Replay => Pb::Replay,
         Refusal::Code(code) => encode_code_refusal(&mut pb, code),
-        // The refusals that become gRPC errors never get here, because `encode` handles them. Any
-        // other variant that has no protobuf code is sent with only its message.
+        // A refusal that has no protobuf code is sent with only its message. This doesn't concern
+        // the refusals that become gRPC errors, because `encode` has already handled those.
         _ => Pb::Unspecified,
     };
 
@@ -180,7 +180,8 @@ pub fn message(refusal: &Refusal) -> String {
         Refusal::Revoked(by) if by.cause == RevocationCause::Suspension => {
             "it is suspended: it is active again when the suspension ends"
         }
-        // Position 0 means that a root has expired, rather than being revoked.
+        // Position 0 means that there was no revocation: a root of the login has expired or never
+        // existed.
         Refusal::Revoked(by) if by.position == Position(0) => {
             "what it belongs to has ended or never existed: the user must sign in again"
         }
@@ -398,7 +399,8 @@ fn require_field<T>(field: &str, part: Option<T>) -> Result<T, Violation> {
 }
 
 fn decode_revoked(mut by: v1::Revoked) -> Result<RevokedBy, Violation> {
-    // Take the reason out first, so that it is not validated like text in a request.
+    // Remove the reason before the other fields are decoded. Decoding would validate it as request
+    // input, but a reason that is already stored must be accepted unchanged.
     let reason = stored_text(std::mem::take(&mut by.reason));
     Ok(RevokedBy { reason, ..decode_field("refusal.revoked", by)? })
 }

@@ -189,8 +189,8 @@ impl RequestParser {
             Some(name) => MULTI_KEY_COMMANDS
                 .iter()
                 .any(|command| name.eq_ignore_ascii_case(command.as_bytes())),
-            // No command name is stored. Keep reading only if the name is still to come and is
-            // short, because it may turn out to be a multi-key command.
+            // The parser has no command name for this request. The request may still be a multi-key
+            // command, but only if the name has not been read yet and its declared length is short.
             None => self.args_remaining == self.arg_count && self.total_bytes <= LINE_BYTES_MAX,
         };
         self.exceeds_normal_limits()

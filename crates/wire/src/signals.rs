@@ -126,8 +126,8 @@ impl StreamChange {
         let or_current =
             |value: String, current| if value.is_empty() { current } else { Arc::from(value) };
 
-        // If the operator sets the delivery method, the stream no longer counts as redirected by
-        // its owner.
+        // `redirected` records that the stream's owner has changed the push URL that an operator
+        // had set. Clear the flag if the operator now sets the delivery method again.
         let redirected = before.redirected && delivery.is_none();
         let mut delivery = match (delivery, before.delivery) {
             (None, _) if is_new => {
@@ -152,8 +152,8 @@ impl StreamChange {
             *header = authorization;
         }
 
-        // An empty list in the request means "unchanged", but an empty stored list means "all
-        // types".
+        // An empty list of event types has two meanings. In the request, it leaves the stream's
+        // types unchanged. In the stored stream, it selects all types.
         let events = match &requested.events[..] {
             [] => before.events,
             [all] if all == "all" => Vec::new(),

@@ -41,7 +41,8 @@ pub fn decode_cursor(field: &str, pb: &v1::FeedPosition) -> Result<FeedPlace, Vi
     Ok(FeedPlace { cluster, position: Position(pb.position), at: UnixMs(pb.at_unix_ms) })
 }
 
-/// Encodes a feed entry for watchers, without the changes that are only for Shared Signals streams.
+/// Encodes an entry of the revocation feed for watchers. Omits the changes that are only meant for
+/// receivers of Shared Signals.
 #[must_use]
 pub fn encode_event(cluster: ClusterId, entry: &FeedEntry) -> v1::RevocationEvent {
     let cursor = FeedPlace { cluster, position: entry.position, at: entry.at };
@@ -85,8 +86,8 @@ fn encode_change(change: &Change) -> v1::RevocationChange {
         }
         Change::Suspended { what } => Some(Pb::Suspended(encode_root(what))),
         Change::Resumed { what } => Some(Pb::Resumed(encode_root(what))),
-        // An unknown change is sent empty, so that the client fails to decode it instead of
-        // silently missing it.
+        // A kind of change that this function can't encode is sent as an empty message. The client
+        // then reports a decoding error, instead of silently missing the change.
         _ => None,
     };
     v1::RevocationChange { change: pb }

@@ -31,7 +31,8 @@ const HOLDER_ENV: &str = "JETON_TEST_HOLDER";
 const TASKS: usize = 8;
 /// The maximum time that a task waits in a lock's queue.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The duration of a short hold, and the delay before each write of a long hold.
+/// How long a holder normally keeps a lock. A holder that keeps the lock for longer waits this long
+/// before each write.
 const SHORT_HOLD_DURATION: Duration = Duration::from_millis(3);
 const WRITE_DELAY: Duration = Duration::from_millis(25);
 /// The largest gap between two clock readings that count as simultaneous.
@@ -43,13 +44,15 @@ fn clock_ns() -> u128 {
     Duration::try_from(now).map_or(0, |now| now.as_nanos())
 }
 
-/// Converts `instant` to the scale of `clock_ns`. The result may be slightly early.
+/// Converts `instant` to nanoseconds on the machine's monotonic clock, as `clock_ns` returns them.
+/// The result may be slightly earlier than `instant`.
 fn instant_ns(instant: Instant) -> u128 {
     loop {
         let before = Instant::now();
         let clock = clock_ns();
         let after = Instant::now();
-        // A larger gap means that the process was paused between the readings, so retry.
+        // Use the clock readings only if they were taken almost at the same time. Otherwise the
+        // process was paused between them, so read the clocks again.
         if after - before < CLOCK_READ_GAP_MAX {
             let ahead = instant.saturating_duration_since(after).as_nanos();
             return clock + ahead - after.saturating_duration_since(instant).as_nanos();
@@ -93,7 +96,7 @@ struct Contender {
     tenant: Tenant,
     lock: usize,
     rng: SeededEntropy,
-    /// The fence of the task's previous hold.
+    /// The fence that this task received when it last acquired the lock.
     previous_fence: Option<Fence>,
     /// Counts the task's writes, so that each value is unique.
     write_count: u64,
@@ -113,15 +116,17 @@ impl Contender {
             let fence = lease.fence();
             report(HolderReport::Granted { lock, fence: fence.0, at_ns: clock_ns() });
 
-            // After one grant in four, write with the previous fence, which the cluster must
-            // refuse.
+            // After a quarter of the acquisitions, first try a write with the fence from the
+            // previous acquisition. The cluster must refuse that write.
             if let Some(previous_fence) = self.previous_fence.replace(fence)
                 && random_below(&self.rng, 4)? == 0
             {
                 self.write(previous_fence, Writer::Spent, || false).await;
             }
 
-            // Of 24 holds, two are reckless, one needs a renewal, and the rest are short.
+            // Choose at random how to use the lock. In 2 of 24 cases, write without checking the
+            // lease. In 1 case, hold the lock for so long that the lease must be renewed. Otherwise
+            // hold it briefly.
             match random_below(&self.rng, 24)? {
                 0 | 1 => self.hold_recklessly(lease).await?,
                 2 => self.hold_carefully(lease, LEASE_TTL * 3 / 2).await?,
@@ -149,7 +154,8 @@ impl Contender {
                 break;
             }
 
-            // Leave a window between the check and the write, in which a pause can hit the process.
+            // Wait between checking the lease and writing, so that the test sometimes pauses this
+            // process between the two.
             tokio::time::sleep(WRITE_DELAY.min(duration)).await;
             self.write(fence, Writer::Careful, || lease.is_held()).await;
         }
@@ -161,12 +167,14 @@ impl Contender {
         report(HolderReport::Held { lock, fence: fence.0, until_ns, ran_out });
 
         if ran_out {
-            // Don't release the lock, so that the test sees when the cluster expires it.
+            // Give up the lease without releasing the lock, so that the test can observe when the
+            // cluster lets the lease expire.
             drop(lease.into_name());
         } else if random_below(&self.rng, 3)? > 0 {
             drop(lease.release(CALL_TIMEOUT).await);
         }
-        // The remaining third of the leases are released on drop.
+        // If neither branch above has consumed the lease, dropping it here releases the lock. That
+        // happens for one third of the leases that have not expired.
         Ok(())
     }
 
@@ -187,9 +195,9 @@ impl Contender {
         Ok(())
     }
 
-    /// Overwrites the guarded record on condition that the lock is held with `fence`, and reports
-    /// the result. If the write is refused, calls `is_held` to report whether the writer still
-    /// considers its lease valid.
+    /// Overwrites the record that the lock protects, on condition that the lock is held with
+    /// `fence`, and reports the result. If the write is refused, the report includes the result of
+    /// `is_held`: whether this holder still considers its lease valid.
     async fn write(&mut self, fence: Fence, writer: Writer, is_held: impl Fn() -> bool) {
         self.write_count += 1;
         let lock = self.lock;
@@ -215,7 +223,7 @@ impl Contender {
     }
 }
 
-/// A handle to a holder process.
+/// A handle to a child process that competes for locks.
 pub struct Holder {
     child: Child,
 }

@@ -7,31 +7,33 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 
-/// The kind of holder that writes the guarded record.
+/// How a lock holder behaves when it writes the record that the lock protects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Writer {
-    /// A holder that checks its lease just before the write.
+    /// A lock holder that checks that its lease is still valid just before it writes.
     Careful,
     /// A holder that doesn't check its lease, which may have expired or passed to another holder.
     Reckless,
-    /// A holder that has acquired the lock again, but presents the fence of its previous grant.
+    /// A holder that has acquired the lock again, but writes with the outdated fence from its
+    /// previous acquisition.
     Spent,
 }
 
-/// A line that a holder prints.
+/// An event that a lock holder's process reports to the test, as one line on its stdout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HolderReport {
-    /// The holder received a grant at `at_ns`.
+    /// The holder acquired the lock, and learned of that at the time `at_ns`.
     Granted { lock: usize, fence: u64, at_ns: u128 },
-    /// A guarded write was sent. Its response may be lost.
+    /// The holder has sent a write to the record that the lock protects. The response may never
+    /// arrive.
     Sent { lock: usize, writer: Writer },
     /// The cluster accepted a write, which created `version` at `position`.
     Wrote { lock: usize, fence: u64, writer: Writer, version: u64, position: u64 },
     /// The cluster refused a write. `held` is whether the writer still considered its lease valid
     /// afterwards.
     Refused { lock: usize, fence: u64, writer: Writer, held: bool },
-    /// A hold ended. The holder considered its lease valid until `until_ns`. `ran_out` is true if
-    /// the lease was left to expire, and false if it was released.
+    /// The holder has stopped using the lock. It considered its lease valid until `until_ns`.
+    /// `ran_out` is true if it let the lease expire, and false if it released the lock.
     Held { lock: usize, fence: u64, until_ns: u128, ran_out: bool },
 }
 
@@ -114,37 +116,42 @@ impl HolderReport {
     }
 }
 
-/// A version of the guarded record.
+/// One version of the record that a lock protects, with the fence and the position of the write
+/// that created it.
 #[derive(Debug, Clone, Copy)]
 struct Version {
     fence: u64,
     position: u64,
 }
 
-/// The time at which a holder stopped relying on its lease, and whether the lease expired.
+/// The time at which a lock holder stopped treating its lease as valid, and whether the lease
+/// expired rather than being released.
 #[derive(Debug, Clone, Copy)]
 struct HoldEnd {
     until_ns: u128,
     ran_out: bool,
 }
 
-/// All reports about one lock and its record.
+/// Everything that the holder processes have reported about one lock, and about the record that the
+/// lock protects.
 #[derive(Debug, Default)]
 pub struct LockHistory {
-    /// The time at which each grant was received, by fence.
+    /// For each fence, the time at which a holder learned that it had acquired the lock with that
+    /// fence.
     grants: BTreeMap<u64, u128>,
-    /// The end of each hold, by fence.
+    /// For each fence, when and how its holder stopped holding the lock.
     ends: BTreeMap<u64, HoldEnd>,
     /// The acknowledged writes of the guarded record, by the version that each created.
     versions: BTreeMap<u64, Version>,
     /// The number of writes that were sent, including those whose response was lost.
     sent: u64,
-    /// The number of refused writes by reckless holders.
+    /// The number of refused writes by lock holders that did not check their lease first.
     pub refused_reckless: u64,
-    /// The number of refused writes that presented the fence of a previous grant.
+    /// The number of refused writes that used the fence from the holder's previous acquisition of
+    /// the lock.
     pub refused_spent: u64,
-    /// The number of refused writes by careful holders, which were paused after checking their
-    /// lease.
+    /// The number of refused writes by lock holders that had checked their lease first. Such a
+    /// write is refused if the holder is paused between the check and the write.
     pub refused_careful: u64,
     /// The number of leases that expired instead of being released.
     pub ran_out: u64,
@@ -180,7 +187,7 @@ impl LockHistory {
         Ok(())
     }
 
-    /// Returns the number of reported grants.
+    /// Returns how many acquisitions of the lock the holders have reported.
     pub fn grants(&self) -> u64 {
         self.grants.len() as u64
     }
@@ -190,8 +197,11 @@ impl LockHistory {
         self.versions.len() as u64
     }
 
-    /// Checks that fences increase with time and that holds don't overlap. Returns the smallest gap
-    /// between an expired lease's local deadline and the next grant.
+    /// Checks that each acquisition of the lock has a higher fence than the one before, and that no
+    /// two callers held the lock at once.
+    ///
+    /// Returns the shortest time, in nanoseconds, from a holder treating its lease as expired to
+    /// the next acquisition. Returns `None` if no lease expired.
     pub fn check_holds(&self) -> Result<Option<u128>> {
         let mut min_margin = None;
         for ((fence, granted_at), (next_fence, next_at)) in
@@ -202,7 +212,8 @@ impl LockHistory {
                 "{next_fence} is larger than {fence} and was granted before it"
             );
 
-            // No holder reported the end of this hold.
+            // Skip this acquisition of the lock if its holder never reported when it stopped
+            // holding the lock.
             let Some(end) = self.ends.get(fence) else { continue };
             ensure!(
                 end.until_ns < *next_at,
@@ -219,8 +230,9 @@ impl LockHistory {
         Ok(min_margin)
     }
 
-    /// Checks that positions increase and fences never decrease from version to version, and that
-    /// no write was accepted after a larger fence was granted.
+    /// Checks the successive versions of the record that the lock protects. Each version must have
+    /// a higher position than the previous version, and at least the same fence. No write may have
+    /// been accepted after the lock was acquired with a higher fence.
     pub fn check_versions(&self) -> Result<()> {
         for ((version, current), (next_version, next)) in
             self.versions.iter().zip(self.versions.iter().skip(1))
@@ -231,7 +243,8 @@ impl LockHistory {
             );
         }
 
-        // A fence is the position of its grant, so fences and positions are comparable.
+        // A fence is the position of the write that acquired the lock, so it can be compared with
+        // the position of a write to the record.
         for (version, Version { fence, position }) in &self.versions {
             ensure!(fence < position, "version {version} was written before its fence {fence}");
             let newer = self.grants.range(fence + 1..*position).next();
@@ -249,7 +262,8 @@ impl LockHistory {
             "version {acknowledged} was acknowledged, but {version} is stored"
         );
 
-        // Each version that wasn't acknowledged must come from a write whose response was lost.
+        // The record may have more versions than there were acknowledged writes. Each additional
+        // version must come from a write whose response was lost.
         let refused = self.refused_careful + self.refused_reckless + self.refused_spent;
         let unknown = self.sent - self.writes() - refused;
         let unanswered = version - self.writes();

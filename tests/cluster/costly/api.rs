@@ -93,7 +93,8 @@ impl Call {
         // Reserve 20 bytes per operation for its tag, its deadline and the field headers.
         let count = count.min(MESSAGE_BYTES_MAX / (length + 20));
 
-        // Only the prefix differs between operations. The same encoded request follows each prefix.
+        // All operations contain the same encoded request. They differ only in the bytes before
+        // that request, which contain the operation's tag.
         let prefixes = (0..count as u64).map(|tag| {
             let operation = v1::Operation { tag, deadline_ms: DEADLINE_MS, ..Default::default() };
             let head = [operation.encode_to_vec(), field_header(field.number(), length)].concat();
@@ -121,8 +122,9 @@ impl Call {
         Ok(Request { operations: count, ..json_request(&method("Pipeline")?, &body) })
     }
 
-    /// Encodes the call for each protocol that supports it, at most `batch_size` times per request.
-    /// In a short run (a slice), returns only one of these requests, chosen at random.
+    /// Builds requests that make this call over each protocol that supports it. A batch or pipeline
+    /// request repeats the call at most `batch_size` times. The short version of the test gets only
+    /// one of the requests, chosen at random.
     pub fn for_all_protocols(&self, rng: &InputRng, batch_size: usize) -> Result<Vec<Request>> {
         let mut requests = vec![self.grpc(), self.json()];
         if let Some(field) = self.operation_field() {
@@ -164,8 +166,8 @@ pub fn fields(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     })
 }
 
-/// Returns the worst refusal or failure in a response. Skips other fields, because responses are
-/// large.
+/// Returns the most severe refusal or failure in an encoded protobuf response. Doesn't decode the
+/// other fields, because the responses are large.
 pub fn protobuf_outcome(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
     let outcomes = fields(bytes).filter_map(|(number, bytes)| {
         let field = message.get_field(number)?;
@@ -187,7 +189,8 @@ pub fn protobuf_outcome(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
     outcomes.max().unwrap_or(Outcome::Answered)
 }
 
-/// Returns the worst refusal or failure in a JSON response.
+/// Returns the most severe outcome in a JSON response, which may contain the results of several
+/// operations.
 pub fn json_outcome(response: &Value) -> Outcome {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let outcomes = response.as_object().into_iter().flatten().map(|(name, value)| match &**name {

@@ -1,9 +1,10 @@
-//! The bystander: the tenant that must not suffer from the expensive requests. It logs users out at
-//! a steady rate, and acquires locks with Redis scripts.
+//! The *bystander* is a tenant that sends only normal requests, and that must not be affected by
+//! another tenant's expensive requests. It logs users out at a steady rate, and acquires locks with
+//! Redis scripts.
 //!
 //! The bystander has its own thread, so that building the expensive requests doesn't delay it. Each
-//! latency is measured from the call's scheduled time, so a stall shows in every call that it
-//! delayed.
+//! latency is measured from the time at which the call was due, not from when it was sent. So a
+//! stall increases the latency of every call that it delayed.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -24,14 +25,16 @@ use tokio::time::{Instant, interval, timeout};
 use super::{BYSTANDER, Options};
 use crate::world::CLIENT;
 
-/// The number of revocations that the bystander sends for each lock that it acquires.
+/// The tenant with normal requests (the bystander) sends this many revocations for each lock that
+/// it acquires.
 const REVOCATIONS_PER_LOCK: u32 = 5;
 const ACQUIRE_SCRIPT: &str =
     "return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', 600000) and 1 or 0";
 const RELEASE_SCRIPT: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
                        then return redis.call('DEL', KEYS[1]) end return 0";
 
-/// The scheduled time, the latency and the result of one call of the bystander.
+/// One measured call of the tenant that sends normal requests: when the call was due, its latency,
+/// and its result.
 pub struct Sample {
     pub due: Instant,
     pub latency: Duration,
@@ -55,7 +58,8 @@ pub struct Bystander {
 }
 
 impl Bystander {
-    /// Starts the bystander's thread, and waits until its users are logged in.
+    /// Starts the thread that sends the normal requests of the bystander tenant, and waits until
+    /// that tenant's users are logged in.
     pub async fn start(addresses: Vec<String>, options: &Options) -> Result<Self> {
         let (stop, stopped) = watch::channel(false);
         let (ready_sender, ready) = oneshot::channel();
@@ -102,7 +106,8 @@ impl Bystander {
 
 /// The bystander's logged-in users, and the clients that log them out.
 struct Users {
-    /// One tenant handle per node, so that a slow follower is detected, too.
+    /// One tenant handle for each node. Calls go to every node in turn, so that the test also
+    /// detects a slow follower.
     nodes: Vec<Tenant>,
     logins: Mutex<Vec<(String, Issued)>>,
     response_timeout: Duration,
@@ -128,8 +133,8 @@ impl Users {
         Ok(())
     }
 
-    /// Revokes one login every `call_interval` until `stop` is set. Returns a sample per
-    /// revocation.
+    /// Revokes one login every `call_interval`, until `stop` is set. Returns the latency and the
+    /// result of each revocation.
     async fn log_out(
         self: Arc<Self>,
         call_interval: Duration,
@@ -147,8 +152,8 @@ impl Users {
                 let revoked = users.revoke(number, login.as_ref()).await;
                 let latency = due.elapsed();
 
-                // Verify the revocation and log in a replacement. Neither counts towards the
-                // latency.
+                // Check that the token is now refused, and log in a new user to replace the revoked
+                // one. Neither call counts towards the measured latency of the revocation.
                 let follow_up = async {
                     revoked?;
                     if let Some((_, issued)) = &login {
@@ -174,8 +179,9 @@ impl Users {
             (Some((_, issued)), 1) => {
                 node.revoke_family(issued.family, None, response_timeout).await?;
             }
-            // After a long stall, no login may be left. Revoke an unknown subject then, to keep up
-            // the rate of revocations.
+            // Revoke by subject. If the cluster has stalled for a long time, all prepared logins
+            // may be used up. Then revoke a subject that doesn't exist, so that revocations
+            // continue at the same rate.
             _ => {
                 let subject = login.map_or("nobody", |(subject, _)| subject);
                 node.revoke_where(Cut::of_subject(subject), response_timeout).await?;
@@ -184,7 +190,8 @@ impl Users {
         Ok(())
     }
 
-    /// Checks that another node refuses the revoked token.
+    /// Checks that the revoked token is refused by a different node than the one that received the
+    /// revocation.
     async fn check_revoked(&self, number: usize, revoked: &Issued) -> Result<()> {
         let node = &self.nodes[(number + 1) % self.nodes.len()];
         let response = node.validate(&revoked.token, Check::new(), self.response_timeout).await;
@@ -195,8 +202,8 @@ impl Users {
     }
 }
 
-/// Acquires and releases a lock every `call_interval`, cycling through the nodes, until `stop` is
-/// set. Returns a sample per lock.
+/// Acquires and releases a lock every `call_interval`, each time through the next node, until
+/// `stop` is set. Returns the latency and the result of each attempt.
 async fn sample_locks(
     addresses: &[String],
     call_interval: Duration,

@@ -20,8 +20,8 @@ use super::COSTLY;
 use super::api::{self, DEADLINE_MS};
 use super::request::{Commands, Protocol, Request};
 
-/// The size of the largest JSON response that is searched for refusals. Larger responses contain
-/// pages or values.
+/// JSON responses up to this size are parsed to look for refusals. A larger response is assumed to
+/// be successful, because it must contain a page of results or a stored value.
 const PARSED_BYTES_MAX: usize = 32 * 1024;
 
 /// The outcome of a request, ordered from best to worst. A request with several commands has the
@@ -167,7 +167,9 @@ impl Connection {
         let (status, is_reusable) = exchange(writer, bytes, reader.read_http_response()).await?;
         self.http = is_reusable.then_some(socket);
 
-        // The JSON API reports refusals with a success status, so its small responses are parsed.
+        // The JSON API reports a refusal in the body of a response with a success status. So a
+        // success status is enough only for other endpoints, or if the body is too large to be a
+        // refusal.
         if status < 400 && !(is_api && self.buffer.len() <= PARSED_BYTES_MAX) {
             return Ok(Outcome::Answered);
         }
@@ -204,8 +206,9 @@ impl Connection {
             .max_decoding_message_size(usize::MAX);
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name()).parse()?;
 
-        // Never close a request stream. The nodes then accumulate idle streams, which must not
-        // retain the memory of their large messages.
+        // Leave each request stream open on purpose, so that idle streams accumulate on the nodes.
+        // This tests that an idle stream doesn't retain the memory of the large messages that it
+        // has carried.
         let is_streaming = method.is_client_streaming();
         let endless_tail = stream::pending().take(usize::from(is_streaming));
         let mut request = tonic::Request::new(stream::iter([message]).chain(endless_tail));
@@ -279,7 +282,8 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
 
     /// Skips `remaining` Redis replies. Returns the first error among them as the outcome.
     async fn read_redis_replies(mut self, mut remaining: usize) -> Result<Outcome> {
-        // `offset` points past the buffer while a long bulk string is skipped.
+        // While a long bulk string is being skipped, `offset` may exceed the buffer's length,
+        // because the end of the string has not been read yet.
         let mut outcome = Outcome::Answered;
         let mut offset = 0;
         while remaining > 0 || offset > self.buffer.len() {
@@ -358,8 +362,8 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
             self.read_at_least(length + 2).await?;
             let chunk = &self.buffer[..length];
 
-            // Search only the end of the chunk for the event that completes a snapshot. That event
-            // is short, and so are all events after it.
+            // The event that marks the end of a snapshot is short, and so are all events after it.
+            // So it is enough to search the last 512 bytes of the chunk for that event.
             let tail = &chunk[length.saturating_sub(512)..];
             let end_markers = ["event: complete", "event: fresh", "event: end"];
             if length == 0

@@ -8,14 +8,16 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-/// The pool from which all strings are sliced. It is random, so that it compresses badly.
+/// A long random text from which all generated strings are taken as substrings. Random text is used
+/// because the nodes can hardly compress it.
 static TEXT_POOL: LazyLock<String> =
     LazyLock::new(|| Alphanumeric.sample_string(&mut SmallRng::seed_from_u64(0), 512 * 1024));
 
 /// The source of all random choices in a phase.
 pub struct InputRng {
     rng: RefCell<SmallRng>,
-    /// Whether this is the short run of the ordinary tests, which uses fewer and smaller inputs.
+    /// Whether this is the short version of the test, which runs in the ordinary test suite and
+    /// uses fewer and smaller inputs than the soak test.
     pub is_slice: bool,
 }
 
@@ -37,16 +39,17 @@ impl InputRng {
         items.shuffle(&mut *self.rng.borrow_mut());
     }
 
-    /// Returns `limit`, or sometimes up to a quarter less.
+    /// Returns `limit`, or sometimes a random value between three quarters of `limit` and `limit`.
     pub fn near(&self, limit: usize) -> usize {
         if self.below(3) == 0 { limit - self.below(limit / 4 + 1) } else { limit }
     }
 
-    /// Returns request sizes to try: `limit + 1`, `limit`, and decreasing sizes down to 1. In a
-    /// short run (a slice), returns only 1 and `limit`.
+    /// Returns the request sizes to try: `limit + 1`, `limit`, and decreasing sizes down to 1. The
+    /// short version of the test tries only 1 and `limit`.
     ///
-    /// The most expensive request is the largest one that fits a node's budget, but its size is
-    /// unknown. Each size is at least a third of the previous size, so one of them comes close.
+    /// The most expensive request is the largest one that a node's budget still allows, but the
+    /// test doesn't know that size. Each returned size is at least a third of the previous size, so
+    /// one of them comes close to it.
     pub fn sizes_up_to(&self, limit: usize) -> Vec<usize> {
         if self.is_slice {
             return vec![1, limit];
@@ -62,8 +65,8 @@ impl InputRng {
         sizes
     }
 
-    /// Returns `count` in the soak test, and a fiftieth of it in a short run (a slice), which has
-    /// no time to store much data.
+    /// Returns `count` in the soak test. Returns a fiftieth of `count` in the short version of the
+    /// test, which has no time to store much data.
     pub fn scaled(&self, count: usize) -> usize {
         if self.is_slice { count.div_ceil(50) } else { count }
     }

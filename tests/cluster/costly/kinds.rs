@@ -43,7 +43,8 @@ const ALL: &[Kind] = kinds! {
     web: bodies forms tokens logout signals status_lists;
 };
 
-/// Returns the kinds whose names start with one of the comma-separated `prefixes`.
+/// Returns the kinds of expensive requests whose names start with one of the comma-separated
+/// `prefixes`.
 pub fn matching_prefixes(prefixes: &str) -> Result<Vec<Kind>> {
     for prefix in prefixes.split(',') {
         let names: Vec<_> = ALL.iter().map(|kind| kind.name).collect();

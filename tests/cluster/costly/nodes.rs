@@ -34,9 +34,10 @@ impl Nodes {
         let binary = binary.with_context(|| format!("can't find {}", options.binary.display()))?;
         std::os::unix::fs::symlink(binary, files.path().join("jeton"))?;
 
-        // Cap the memory with RLIMIT_DATA, which needs no privileges. The limit must be set before
-        // the allocator reserves memory, so a wrapper script sets it. The script then strips
-        // `-capped` from its own path to find the binary.
+        // Limit each node's memory with RLIMIT_DATA, which needs no privileges. The limit must be
+        // set before the node's allocator reserves memory, so a wrapper script sets it and then
+        // starts the node. The script finds the node's binary by removing `-capped` from its own
+        // path.
         let wrapper_script = files.path().join("jeton-capped");
         let limits = format!("ulimit -c 0 && ulimit -d {}", cap / 1_024);
         std::fs::write(

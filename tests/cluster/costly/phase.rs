@@ -1,5 +1,6 @@
-//! Runs one phase of the test. Each kind of request first stores its test data, and then all
-//! connections repeat the requests.
+//! Runs one phase of the test, in which one or more kinds of expensive requests are sent. The phase
+//! first stores the data that those requests need. Then all connections send the requests
+//! repeatedly.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -18,8 +19,8 @@ use super::kinds::Kind;
 use super::report::Report;
 use super::request::{Commands, Request};
 
-/// A connection's backoff after a refusal. Without it, the load generator would starve the nodes of
-/// CPU whenever they refuse quickly.
+/// How long a connection waits after a refusal before it sends the next request. Without this
+/// delay, quick refusals would make the load generator use the CPU time that the nodes need.
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(5);
 
 /// The requests of one kind, which the connections send repeatedly during a phase.
@@ -36,17 +37,19 @@ impl From<Vec<Request>> for Flood {
     }
 }
 
-/// The state shared by all phases that run on the same nodes.
+/// The cluster that receives the expensive requests, with the state that all phases of the test
+/// share while they use that cluster.
 pub struct Target<'a> {
     pub options: &'a Options,
     pub addresses: Vec<String>,
     pub report: &'a RefCell<Report>,
-    /// The names of the fixtures that are stored once for all phases.
+    /// The names of the shared test data sets that have already been stored. Each set is stored
+    /// only once, and all phases of the test use it.
     pub fixtures: RefCell<BTreeSet<&'static str>>,
 }
 
-/// The context in which one kind of request is set up and sent. It has its own Redis database and
-/// subject, whose data is deleted after the phase.
+/// The context for preparing and sending one kind of expensive request. Each context has its own
+/// Redis database and its own subject. The data of both is deleted when the phase of the test ends.
 pub struct Setup<'a> {
     target: &'a Target<'a>,
     kind: Kind,
@@ -57,20 +60,22 @@ pub struct Setup<'a> {
 }
 
 impl<'a> Setup<'a> {
-    /// Creates the context for `kind`. `index` is its index among the kinds of the phase, and
-    /// selects its Redis database.
+    /// Creates the context for one kind of expensive request. A phase may send several kinds at
+    /// once: `index` numbers them, and selects this kind's Redis database.
     pub fn new(target: &'a Target<'a>, kind: Kind, index: usize, rng: InputRng) -> Self {
         let subject = rng.text(jeton_core::limits::ID_BYTES_MAX).to_owned();
         Self { target, kind, database: index, subject, uses_subject: Cell::new(false), rng }
     }
 
-    /// Returns this context's subject, and records that the cleanup must erase it.
+    /// Returns the subject that this kind of request uses. Also records that the subject was used,
+    /// so that the cleanup after the phase erases it.
     pub fn subject(&self) -> &str {
         self.uses_subject.set(true);
         &self.subject
     }
 
-    /// Marks a fixture as stored. Returns true the first time, and the caller must then store it.
+    /// Marks the shared test data named `fixture` as stored. Returns `true` only to the first
+    /// caller, which must then store that data.
     pub fn claim_fixture(&self, fixture: &'static str) -> bool {
         self.target.fixtures.borrow_mut().insert(fixture)
     }
@@ -84,8 +89,9 @@ impl<'a> Setup<'a> {
         )
     }
 
-    /// Sends setup requests one at a time. Once the response timeout has passed, skips the
-    /// remaining requests. Returns the connection, whose buffer holds the last response.
+    /// Sends the requests that store test data, one at a time. If they take longer than
+    /// `response_timeout` in total, skips the remaining requests. Returns the connection, whose
+    /// buffer holds the last response.
     pub async fn store(&self, requests: impl IntoIterator<Item = Request>) -> Result<Connection> {
         let mut connection = self.connection(self.database);
         let deadline = Instant::now() + self.target.options.response_timeout;
@@ -134,7 +140,8 @@ impl<'a> Setup<'a> {
         Ok(serde_json::from_slice(connection.body())?)
     }
 
-    /// Encodes each call for each protocol, at most `batch_size` times per request.
+    /// Builds requests that make each of the calls over each protocol. A batch or pipeline request
+    /// repeats its call at most `batch_size` times.
     pub fn calls<'m>(
         &self,
         batch_size: usize,
@@ -150,8 +157,8 @@ impl<'a> Setup<'a> {
     /// Sends the requests of `flood` repeatedly on `connections` connections, in a seeded random
     /// order.
     async fn flood(&self, mut flood: Flood, connections: usize) {
-        // A short run keeps the original order, so that the smallest request isn't queued behind
-        // larger ones.
+        // Only the soak test shuffles the requests. The short version keeps their order, so that
+        // the smallest request doesn't have to wait behind larger ones.
         if !self.rng.is_slice {
             self.rng.shuffle(&mut flood.requests);
         }
@@ -199,7 +206,8 @@ impl<'a> Setup<'a> {
         join_all(callers).await;
     }
 
-    /// Deletes the kind's data, except for shared fixtures.
+    /// Deletes the data that this kind of request has stored. Keeps the test data that all phases
+    /// share.
     pub async fn clean(&self) -> Result<()> {
         if self.kind.uses_redis_keys() {
             self.run(Commands::line("FLUSHDB")).await?;
@@ -221,7 +229,8 @@ impl<'a> Setup<'a> {
     }
 }
 
-/// Sets up and runs the kinds of a phase concurrently, dividing the connections among them.
+/// Runs one phase of the test: prepares and sends the requests of all `setups` concurrently. The
+/// connections are divided among the setups.
 pub async fn run(setups: &[Setup<'_>]) -> Result<()> {
     let floods = try_join_all(setups.iter().map(|setup| (setup.kind.build)(setup))).await?;
     let floods = setups.iter().zip(floods).map(|(setup, flood)| {

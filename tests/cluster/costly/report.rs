@@ -10,12 +10,14 @@ use tokio::time::Instant;
 use super::bystander::{Sample, Samples};
 use super::connection::Outcome;
 
-/// The limit for the p99 latency of the bystander's revocations.
+/// The limit for the 99th percentile of one tenant's revocation latencies while another tenant
+/// sends expensive requests.
 const P99_MAX: Duration = Duration::from_millis(250);
 /// The number of characters to which the report truncates the reason for a refusal or failure.
 const REASON_CHARS_MAX: usize = 110;
 
-/// The measurements of a phase, or of the cleanup after it.
+/// The measurements for one period of the test: either a phase of expensive requests, or the
+/// deletion of that phase's data.
 pub struct Period {
     pub name: String,
     pub started_at: Instant,
@@ -51,12 +53,13 @@ struct OutcomeCounts {
     rate_limited: usize,
     refused: BTreeMap<String, usize>,
     lost: BTreeMap<String, usize>,
-    /// The refused setup requests, counted by reason.
+    /// For each reason, the number of requests that were refused while the test data was being
+    /// stored.
     refused_setup: BTreeMap<String, usize>,
     slowest: Duration,
 }
 
-/// The latencies and failures of the bystander's calls.
+/// The latencies and failures of the calls of the tenant that sends only normal requests.
 #[derive(Default, Clone)]
 struct Latencies {
     sorted: Vec<Duration>,
@@ -90,13 +93,14 @@ impl Display for Latencies {
 #[derive(Default)]
 pub struct Report {
     pub periods: Vec<Period>,
-    /// The number of clusters whose digests matched before and after a SIGKILL and restart.
+    /// The number of clusters that passed the restart check: all nodes had equal state digests,
+    /// both before and after they were killed and restarted.
     pub restarts: usize,
     caller_cpu: Duration,
     elapsed: Duration,
     kinds: BTreeMap<&'static str, OutcomeCounts>,
-    /// The bystander's latencies as `[revocations, locks]`, by the name of the period in which the
-    /// calls were scheduled.
+    /// The latencies of the tenant that sends only normal requests, as `[revocations, lock calls]`.
+    /// The key is the name of the test period in which the calls were due.
     bystander: BTreeMap<String, [Latencies; 2]>,
     overall: [Latencies; 2],
     faults: Vec<String>,
@@ -151,7 +155,7 @@ impl Report {
         Self { elapsed, caller_cpu, ..self }
     }
 
-    /// Returns the violations that fail a run on any machine, however slow it is.
+    /// Returns the violations that always fail the test, because a slow machine can't explain them.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.faults.clone();
         for (kind, counts) in &self.kinds {
@@ -165,8 +169,9 @@ impl Report {
         faults
     }
 
-    /// Returns a message for each period in which the bystander's lock calls failed. They can time
-    /// out on a slow machine, because a caller can't extend the deadline of a Redis command.
+    /// Returns a message for each period of the test in which lock calls of the tenant with normal
+    /// requests failed. These calls can time out merely because the machine is slow: they are Redis
+    /// commands, whose deadline a caller can't extend.
     pub fn failed_locks(&self) -> Vec<String> {
         self.failed_calls(1, "locks")
     }
@@ -179,7 +184,8 @@ impl Report {
         failed.collect()
     }
 
-    /// If the overall p99 of revocations is too high, returns a message that names the slow phases.
+    /// If the 99th percentile of all revocation latencies is too high, returns a message that names
+    /// the phases of the test in which revocations were slow.
     pub fn slow_revocations(&self) -> Option<String> {
         let p99 = self.overall[0].percentile(99);
         let slow = self.bystander.iter().filter(|(_, [calls, _])| calls.percentile(99) >= P99_MAX);
@@ -189,8 +195,8 @@ impl Report {
         })
     }
 
-    /// Returns the kinds that test nothing, because the nodes refuse their setup or even their
-    /// smallest request.
+    /// Returns the kinds of expensive requests that put no real load on the cluster, because the
+    /// nodes refused to store their test data, or refused even their smallest request.
     pub fn ineffective_kinds(&self) -> Vec<String> {
         let is_ineffective = |counts: &OutcomeCounts| {
             counts.answered + counts.late + counts.rate_limited == 0
@@ -200,7 +206,8 @@ impl Report {
         kinds.map(|(kind, _)| format!("{kind}: the nodes refuse what they should accept")).collect()
     }
 
-    /// Returns each node's maximum value in the periods called `name`, or in all periods.
+    /// Returns, for each node, the highest of the measurements that `values` selects. Considers
+    /// only the test periods called `name`, or all periods if `name` is `None`.
     fn highest(&self, name: Option<&str>, values: fn(&Period) -> &[u64]) -> Vec<u64> {
         let mut highest = Vec::new();
         for period in
@@ -262,7 +269,8 @@ impl Display for Report {
     }
 }
 
-/// Counts a reason, merging reasons that differ only in their numbers.
+/// Increments the counter for `reason`, the message of a refusal or failure. Messages that differ
+/// only in their numbers share one counter.
 fn count_reason(reasons: &mut BTreeMap<String, usize>, reason: &str) {
     let words = reason.split_whitespace().map(|word| {
         if word.starts_with(|letter: char| letter.is_ascii_digit()) { "N" } else { word }
@@ -297,7 +305,8 @@ fn high_revocation_p99_fails_the_run_and_names_the_phase() {
             });
         }
 
-        // One revocation is due each second, so the last, slow ones fall into the second period.
+        // Simulate one revocation per second. The last `slow_calls` revocations are slow, and fall
+        // into the period that is named "second".
         let revocations = (0..100).map(|second| {
             let elapsed = if second >= 100 - slow_calls { P99_MAX } else { P99_MAX / 2 };
             Sample { due: started_at + Duration::from_secs(second), latency: elapsed, error: None }

@@ -9,7 +9,8 @@ use prost_reflect::MethodDescriptor;
 
 /// A placeholder for ids, which is replaced by a unique string each time a request is sent.
 pub const UNIQUE_TEXT: &str = "FRESHFRESHFRESHA";
-/// The placeholder for a 16-byte field, in base64.
+/// A placeholder for a 16-byte id in base64. It is replaced by a unique id each time a request is
+/// sent.
 pub const UNIQUE_ID: &str = "FRESHFRESHFRESHAAAAAAA==";
 /// The base64-decoded bytes of [`UNIQUE_TEXT`].
 const UNIQUE_BYTES: &[u8; 12] = b"\x15\x11\x12\x1c\x54\x44\x48\x71\x51\x11\x21\xc0";
@@ -18,7 +19,8 @@ const UNIQUE_BYTES: &[u8; 12] = b"\x15\x11\x12\x1c\x54\x44\x48\x71\x51\x11\x21\x
 const TRANSACTION_COMMANDS_MAX: usize = 10_000;
 const TRANSACTION_BYTES_MAX: usize = 496 * 1024;
 
-/// An encoded request, with the offsets of its placeholders.
+/// An encoded request with placeholders, which are replaced by unique values each time the request
+/// is sent.
 #[derive(Clone, Default)]
 pub struct Template {
     pub bytes: Bytes,
@@ -74,7 +76,8 @@ pub enum Protocol {
     /// Redis commands whose client reads no replies, and disconnects after this delay.
     RedisUnread(Duration),
     Grpc(MethodDescriptor),
-    /// HTTP/1.1. If a method is given, the body is parsed as its JSON response.
+    /// An HTTP/1.1 request. If an API method is given, the response body is parsed as that method's
+    /// JSON response.
     Http(Option<MethodDescriptor>),
 }
 
@@ -103,7 +106,8 @@ impl Request {
 pub struct Commands {
     bytes: Vec<u8>,
     count: usize,
-    /// The size that counts towards the transaction limit, including 8 bytes per argument.
+    /// The size of the commands in bytes, as it counts towards the size limit of a transaction. It
+    /// includes an overhead of 8 bytes per argument.
     size: usize,
 }
 

@@ -1,8 +1,8 @@
-//! Runs all phases in a seeded random order, and then checks that the nodes restart with equal
-//! states.
+//! Runs all phases of expensive requests in a seeded random order. Then restarts the nodes, and
+//! checks that their states are equal.
 //!
-//! If a phase crashes or hangs a node, the run continues with new nodes, so that one run finds
-//! every harmful kind.
+//! If a phase makes a node crash or hang, the test continues with a new cluster. So a single run
+//! finds every kind of request that is harmful.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -20,24 +20,27 @@ use super::nodes::{NODES, Nodes};
 use super::phase::{self, Setup, Target};
 use super::report::{Period, Report};
 
-/// The number of request kinds in a mixed phase. Each kind first runs in a phase of its own, and
-/// then the group runs together.
+/// The number of kinds of expensive requests that form a group. The test first sends each kind of a
+/// group alone, and then all of them together.
 const KINDS_PER_MIX: usize = 4;
-/// The name of the period in which a phase's data is deleted.
+/// The name under which the report lists the time spent deleting test data after a phase.
 const CLEANUP_PERIOD_NAME: &str = "(cleaning up)";
 
-/// The phases of a run.
+/// Determines which kinds of expensive requests are sent in each phase of the test, and when the
+/// test ends.
 struct Schedule<'a> {
     options: &'a Options,
     rng: InputRng,
     deadline: Instant,
-    /// The remaining phases of the current round. A round covers every kind.
+    /// The phases that remain until every kind of expensive request has run. Each phase is the list
+    /// of the kinds that it sends.
     round: VecDeque<Vec<Kind>>,
     rounds: usize,
 }
 
 impl Schedule<'_> {
-    /// Returns whether another phase follows, and refills `round` if necessary.
+    /// Returns whether the test should run another phase. If `round` has no phases left and the
+    /// test continues, plans the next round of phases.
     fn has_next(&mut self) -> bool {
         let is_single_round = self.options.duration.is_zero();
         if self.round.is_empty() && !(is_single_round && self.rounds > 0) {
@@ -66,7 +69,8 @@ pub async fn run(options: &Options) -> Result<Report> {
     let mut schedule = Schedule { options, rng, deadline, round, rounds: 0 };
     let report = RefCell::new(Report::default());
 
-    // Each iteration starts a new cluster, and uses it until a phase fails or the run ends.
+    // Each iteration starts a new cluster, and runs phases of expensive requests against it until a
+    // phase fails or no phases remain.
     while schedule.has_next() {
         let faults_before = report.borrow().faults().len();
         let mut nodes = Nodes::start(options).await?;

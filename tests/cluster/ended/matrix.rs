@@ -1,5 +1,5 @@
-//! Checks every combination of access kind and end method after one event, and reports every result
-//! that differs from the manual.
+//! After an event such as a restore, checks each kind of token, session and credential against each
+//! method of ending it. Reports every result that differs from the manual.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,12 +28,13 @@ struct UserPair {
     method: EndMethod,
     victim: User,
     bystander: User,
-    /// A time just before the victim's access was ended.
+    /// A time just before the test revoked or expired the access of `victim`.
     ended_at: Instant,
 }
 
-/// Ends access by every method on a node that runs `initial_binary`, triggers `event`, and checks
-/// the result.
+/// Starts a node from `initial_binary`, and ends one user's access by each method, such as a logout
+/// or an expiry. Then triggers `event`, and checks that the users' tokens, sessions and credentials
+/// are accepted or refused as the manual states.
 pub async fn check_matrix(event: Event, initial_binary: PathBuf) -> Result<()> {
     let mut node = Node::new(initial_binary).await?;
     let mismatches = find_mismatches(&mut node, event).await.with_context(|| node.log_tail())?;
@@ -41,9 +42,10 @@ pub async fn check_matrix(event: Event, initial_binary: PathBuf) -> Result<()> {
     Ok(())
 }
 
-/// Checks every end method with local checks enabled and one member unreachable. Each method must
-/// block until that member has stopped serving checks from its outdated state. Redis commands are
-/// exempt, because Redis reads are never served locally.
+/// Tests every method of ending access while nodes may serve token checks from their own state
+/// (local checks), and one member is unreachable. Each method must block until the unreachable
+/// member has stopped serving checks from its outdated state. Redis commands need not block,
+/// because Redis reads are never served as local checks.
 pub async fn check_matrix_with_local_checks(binary: PathBuf) -> Result<()> {
     let node = Node::new(binary).await?;
     node.client().admin().enable_local_checks(&["token".into()], &[], CALL_TIMEOUT).await?;
@@ -73,7 +75,8 @@ pub async fn check_matrix_with_local_checks(binary: PathBuf) -> Result<()> {
 }
 
 async fn find_mismatches(node: &mut Node, event: Event) -> Result<Vec<String>> {
-    // With a lifetime of one day, access tokens outlive their logins and the logins' rows.
+    // If the test lets days pass, give the logins a lifetime of only one day. Their access tokens
+    // are then still unexpired after the logins have expired and their rows have been removed.
     let lifetime = if event == Event::DaysPass { DAY } else { LIFETIME };
     // Releases before 0.4.0 can't log all users out.
     let methods = EndMethod::ALL
@@ -82,7 +85,8 @@ async fn find_mismatches(node: &mut Node, event: Event) -> Result<Vec<String>> {
     let pairs = methods.map(|method| UserPair::log_in(node, *method, lifetime));
     let mut pairs = try_join_all(pairs).await?;
 
-    // Some events need a preparation before the access is ended.
+    // Some events must be prepared before the users' access is ended. A restore, for example, needs
+    // an earlier backup.
     match event {
         Event::Restore | Event::RestoreWithoutCredentials | Event::RestoreTenant => {
             node.back_up("backup").await?;
@@ -125,8 +129,8 @@ impl UserPair {
         self.replace_bystander(node).await
     }
 
-    /// Logs in a new bystander if the end method has logged out all users, including the previous
-    /// bystander.
+    /// The test needs a second user (the bystander) who stays logged in. If `self.method` has
+    /// logged out all users of the tenant, logs in a new user for that role.
     async fn replace_bystander(&mut self, node: &Node) -> Result<()> {
         if self.method.affects_all_users() {
             let tenant = &self.victim.tenant;
@@ -146,7 +150,7 @@ impl UserPair {
             }
         };
 
-        // Check the victim's access.
+        // Check each kind of access of the user whose access was ended.
         let mut ended = Vec::new();
         for access_kind in AccessKind::ALL.iter().copied() {
             let is_login = [AccessKind::RefreshToken, AccessKind::OpaqueToken, AccessKind::Session]
@@ -165,10 +169,12 @@ impl UserPair {
             ended.extend(has_ended.then_some(access_kind));
         }
 
-        // A request that was in flight must not revive the ended access when it writes.
+        // A request that began before the access ended, and writes its data only now, must not make
+        // the access valid again.
         for access_kind in ended.into_iter().filter(|_| event.has_late_writes()) {
             let works = self.victim.write_late(node, access_kind).await?;
-            // Released binaries block writes to an ended Redis session only briefly.
+            // After a logout, older releases block writes to the Redis session's key only for
+            // `KEY_ENDED_REUSED`. Once that time has passed, a late write may recreate the session.
             let has_block_expired = (event, access_kind)
                 == (Event::Upgrade, AccessKind::RedisSession)
                 && self.ended_at.elapsed() >= Duration::from_millis(KEY_ENDED_REUSED.0);
@@ -182,8 +188,8 @@ impl UserPair {
             );
         }
 
-        // Check the bystander's access, unless the bystander logged in after the restored backup
-        // was taken.
+        // Check the access of the user who was not meant to be logged out. Skip the check if that
+        // user logged in only after the backup was taken, and the backup has been restored.
         for access_kind in
             AccessKind::ALL.iter().copied().filter(|_| !is_restored || !method.affects_all_users())
         {
@@ -220,7 +226,8 @@ impl UserPair {
         let before_revocation = now - 600_000;
         let after_revocation = now + 60_000;
 
-        // If the method revoked all users, only a token that was issued later can be active.
+        // If all users of the tenant were logged out, the other user's imported token can be active
+        // only if it was issued after that logout.
         let issued_at =
             if method.affects_all_users() { after_revocation } else { before_revocation };
         self.bystander.import(node, &bystander_token, issued_at).await?;
@@ -312,7 +319,8 @@ async fn trigger_event(node: &mut Node, pairs: &[UserPair], event: Event) -> Res
         Event::DaysPass => {
             advance_until_swept(node, DAY * 5, "family", 4 * pairs.len() as u64).await?
         }
-        // The two cutoffs that cover a whole tenant are never swept, so wait for fewer than three.
+        // Wait until fewer than three cutoff rows remain. The sweep never removes the two cutoffs
+        // that revoke a whole tenant.
         Event::YearsPass => advance_until_swept(node, DAY * 900, "cutoff", 3).await?,
     }
     Ok(())
@@ -331,9 +339,10 @@ async fn advance_clock(node: &mut Node, offset: Duration) -> Result<()> {
 async fn advance_until_swept(node: &mut Node, time: Duration, kind: &str, rows: u64) -> Result<()> {
     advance_clock(node, time).await?;
 
-    // A clock jump suspends the sweep for `JUMP_DOUBT_PERIOD`. Skip that period in steps of less
-    // than a minute, including the restart, which don't count as jumps. A slow restart can suspend
-    // the sweep again, so allow three times the necessary steps.
+    // After a clock jump, the node suspends the sweep for `JUMP_DOUBT_PERIOD`. Advance the clock
+    // past that period in small steps, each with a restart. A step doesn't count as another jump if
+    // it takes less than a minute, including the restart. A slow restart can exceed that and
+    // suspend the sweep again, so allow three times as many steps as are normally needed.
     let step = Duration::from_secs(45);
     for _ in 0..3 * JUMP_DOUBT_PERIOD.0 / step.as_millis() as u64 {
         advance_clock(node, step).await?;
@@ -356,7 +365,8 @@ fn contains_entry(list: &Value, member: &str, value: &str) -> bool {
     list.as_array().is_some_and(|list| list.iter().any(|item| item[member] == value))
 }
 
-/// Checks that a restore's report lists everything that becomes valid again.
+/// Checks that the report of a restore lists every credential and record that the restore makes
+/// valid again.
 fn check_restore_report(report: &Value, pairs: &[UserPair]) -> Result<()> {
     let credentials = report["credentials"].as_array().context("no credentials are listed")?;
     for UserPair { method, victim, .. } in pairs {
@@ -371,7 +381,8 @@ fn check_restore_report(report: &Value, pairs: &[UserPair]) -> Result<()> {
             credential["name"] == *victim.name && credential["tenant"] == tenant
         };
         let has_secret = with_kind("client_secret").iter().any(belongs_to_victim);
-        // The key and the secret are listed unless they had expired before the backup.
+        // The restore's report must list the user's API key and OAuth client secret, unless they
+        // had expired before the backup.
         ensure!([has_key, has_secret] == [*method != EndMethod::Expire; 2], "{method:?}: {report}");
 
         ensure!(

@@ -145,8 +145,9 @@ impl User {
         Ok(())
     }
 
-    /// Gives the user a short-lived session, tokens and credentials, and waits until they expire.
-    /// The existing ones can't be used, because their expiry is fixed at creation.
+    /// Gives the user a new session, tokens and credentials with a short lifetime, and waits until
+    /// they have expired. The user's existing ones can't be made to expire, because their expiry
+    /// time was fixed when they were created.
     pub async fn replace_with_expired(&mut self, node: &Node) -> Result<()> {
         let store = self.store(node)?;
         let admin = node.client().admin();

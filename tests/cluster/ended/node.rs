@@ -112,7 +112,7 @@ impl Node {
 
         let clock = self.file("clock");
         std::fs::write(&clock, self.clock_offset.as_millis().to_string())?;
-        // Released binaries don't support `prefix=` in `--redis-subjects`.
+        // The binaries of earlier releases don't support `prefix=` in `--redis-subjects`.
         let redis_subjects =
             if self.binary == binary()? { "prefix=sess: userId" } else { "userId" };
         let flags = [

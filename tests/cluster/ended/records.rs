@@ -10,7 +10,8 @@ use super::table::AccessKind;
 use super::user::{LIFETIME, User, unless_refused};
 use crate::world::CALL_TIMEOUT;
 
-/// A stored record, with the data that an in-flight request needs to write it back later.
+/// A record that an adapter has stored. It also holds the data with which the test imitates a
+/// request that saves the record again after a logout.
 pub struct Record {
     pub access_kind: AccessKind,
     pub kind: &'static str,
@@ -66,8 +67,10 @@ impl Record {
         Ok(unless_refused(read.await)?.is_some_and(|read| read.value.consumed_at.is_none()))
     }
 
-    /// Removes the record as its adapter does at a logout. Adapters that write back unconditionally
-    /// consume the record instead of deleting it, which blocks later writes to its key.
+    /// Removes the record in the same way as the imitated adapter does at a logout. Some adapters
+    /// save a session at the end of a request without checking that it still exists. Those adapters
+    /// consume the record instead of deleting it, because a consumed record blocks later writes to
+    /// its key.
     pub async fn end(&self, tenant: &Tenant) -> Result<()> {
         match self.access_kind {
             AccessKind::Code

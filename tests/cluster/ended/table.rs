@@ -77,22 +77,25 @@ named_enum! {
     }
 }
 
-/// An event that happens after access has ended.
+/// An event, such as a restart or a restore, that the test triggers after a user's access has been
+/// revoked or has expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// Requests that began before the access ended write their data back, and nothing else happens.
-    /// Such late writes also follow most other events.
+    /// The only event is a *late write*: a request that began before the access ended saves its
+    /// data afterwards. The test also makes late writes after most other events.
     LateWrite,
     /// The node is killed and restarted.
     Restart,
-    /// The node is restored from a backup in which the access is still valid.
+    /// The node is restored from a backup that was taken before the user's access ended.
     Restore,
-    /// The node is restored with `--end-credentials`, from a backup in which the access is still
-    /// valid.
+    /// The node is restored with `--end-credentials`, from a backup that was taken before the
+    /// user's access ended.
     RestoreWithoutCredentials,
-    /// The node is restored with `--keep`, from a backup in which the access has already ended.
+    /// The node is restored with `--keep`, from a backup that was taken after the user's access
+    /// ended.
     RestoreAndKeep,
-    /// The tenant is restored with `--replace`, from a backup in which the access is still valid.
+    /// The tenant is restored with `--replace`, from a backup that was taken before the user's
+    /// access ended.
     RestoreTenant,
     /// `jeton recover` creates a new data directory from the node's old one.
     Recover,
@@ -102,12 +105,14 @@ pub enum Event {
     Resume,
     /// The clock jumps after the access ended, and is then set back.
     ClockSetBack,
-    /// The clock jumps before the access ends, and is set back afterwards.
+    /// The node's clock jumps ahead, the user's access is then ended, and finally the clock is set
+    /// back.
     ClockWasWrong,
-    /// Tokens are imported from another store, which exported them while the access was still
-    /// valid.
+    /// The user's tokens are imported from another token store. That store exported them before the
+    /// user's access ended.
     Import,
-    /// A released binary ends the access, and the node is then upgraded.
+    /// The user's access is ended on a node that runs an earlier release. The node is then upgraded
+    /// to the current build.
     Upgrade,
     /// Days pass, so that the sweep removes cached replies and ended logins.
     DaysPass,
@@ -131,7 +136,8 @@ impl EndMethod {
         }
     }
 
-    /// Returns whether this method also ends the user's tokens that have not been imported yet.
+    /// Returns whether this method also revokes the user's opaque tokens that Jeton doesn't know
+    /// yet, so that they are refused when they are imported later.
     pub fn ends_unknown_tokens(self) -> bool {
         use EndMethod::{Cap, EndSession, Expire, ReplayCode, Reuse, RevokeFamily, RevokeGrant};
         let needs_family = [RevokeFamily, Reuse, Cap, ReplayCode, EndSession, RevokeGrant, Expire];
@@ -139,7 +145,7 @@ impl EndMethod {
     }
 
     /// Returns whether this method ends the access of all users of the tenant. The test must then
-    /// log in a new bystander.
+    /// log in another user, to have one whose access should stay valid.
     pub fn affects_all_users(self) -> bool {
         matches!(self, Self::LogOutAllUsers | Self::RevokeTenant | Self::Flush)
     }
@@ -150,16 +156,18 @@ impl AccessKind {
         matches!(self, Self::ApiKey | Self::ClientSecret | Self::Stream)
     }
 
-    /// Returns whether this kind of access is permanent, unlike a user's logins.
+    /// Returns whether this kind of access has no limited lifetime, as a user's logins have. That
+    /// is true of credentials, long-lived records, and the ability to log in again.
     fn is_permanent(self) -> bool {
         self.is_credential() || matches!(self, Self::LastingRecord | Self::NewLogin)
     }
 
-    /// Returns whether the manual lists an exception for this case: a request that was in flight
-    /// can make the access valid again by writing it back.
+    /// Returns whether the manual allows this kind of access to become valid again after `method`
+    /// and `event`, if a request that began earlier saves its session afterwards.
     pub fn is_revived_by_late_write(self, method: EndMethod, event: Event) -> bool {
         match self {
-            // Released binaries leave no tombstone when they erase a key.
+            // When older releases erase a subject, they leave no tombstone for its Redis keys. So a
+            // late write can recreate a key that was erased before the upgrade.
             Self::RedisSession if method == EndMethod::Erase => event == Event::Upgrade,
             Self::RedisSession => {
                 matches!(method, EndMethod::DeleteKey | EndMethod::Flush | EndMethod::Expire)
@@ -173,7 +181,8 @@ impl AccessKind {
 }
 
 impl Event {
-    /// Returns whether this event is meant to end `access_kind` for all users.
+    /// Returns whether this event itself is expected to end `access_kind` for all users, as a
+    /// restore does for logins.
     pub fn ends(self, access_kind: AccessKind) -> bool {
         match self {
             Self::Restore => !access_kind.is_permanent(),
@@ -187,9 +196,11 @@ impl Event {
         }
     }
 
-    /// Returns whether the manual documents that this event revives access that `method` has ended.
+    /// Returns whether, according to the manual, this event makes `access_kind` valid again after
+    /// `method` has ended it.
     pub fn revives(self, access_kind: AccessKind, method: EndMethod) -> bool {
-        // A credential's expiry is set at its creation, so the backup contains it.
+        // A restore doesn't make an expired credential valid again. The expiry time is fixed when
+        // the credential is created, so the backup already contains it.
         let has_expired = access_kind.is_credential() && method == EndMethod::Expire;
         match self {
             Self::Restore | Self::RestoreWithoutCredentials => {
@@ -203,7 +214,8 @@ impl Event {
         }
     }
 
-    /// Returns whether a request can stay in flight across this event.
+    /// Returns whether a request that began before this event can still write its data after the
+    /// event. That is not possible if days or years pass.
     pub fn has_late_writes(self) -> bool {
         !matches!(self, Self::DaysPass | Self::YearsPass)
     }
@@ -226,18 +238,19 @@ macro_rules! row_kinds {
 }
 kinds::every_kind!(row_kinds);
 
-/// How a row kind affects access.
+/// Whether the rows of one kind grant access, record that access has ended, or do neither.
 enum RowRole {
-    /// The row stores or refers to these kinds of access.
+    /// Rows of this kind store or refer to the listed kinds of tokens, sessions or credentials.
     Grants(&'static [AccessKind]),
-    /// The row records that one of these methods has ended access.
+    /// Rows of this kind record that access was ended by one of the listed methods.
     KeepsEnded(&'static [EndMethod]),
     /// The row neither grants nor ends access. Examples are settings, indexes, counters and locks.
     Neither,
 }
 
-/// Classifies a row kind. The match is exhaustive on purpose: if a new kind grants or ends access,
-/// give it an [`AccessKind`] or an [`EndMethod`].
+/// Returns whether rows of `kind` grant access, record its end, or do neither. The match has no
+/// wildcard, so that each new row kind must be classified here. If the new kind grants or ends
+/// access, also add an [`AccessKind`] or an [`EndMethod`] for it.
 fn role(kind: RowKind) -> RowRole {
     use RowKind as Row;
     use {AccessKind::*, EndMethod::*};

@@ -1,4 +1,5 @@
-//! A user who has every kind of access, and the checks of whether each kind still works.
+//! A test user who has every kind of token, session and credential, and the checks of whether each
+//! of them is still accepted.
 //!
 //! The user's name also serves as the id of their OAuth client, device, session, grant and access
 //! token (`jti`).
@@ -55,8 +56,8 @@ pub fn opaque_token() -> Result<OpaqueToken> {
 }
 
 impl User {
-    /// Creates a user with every kind of access. The session and the families expire after
-    /// `lifetime`.
+    /// Creates a user who has every kind of token, session and credential that the test covers. The
+    /// user's session and families expire after `lifetime`.
     pub async fn log_in(
         node: &Node,
         tenant: &str,
@@ -157,8 +158,9 @@ impl User {
     }
 
     pub fn redis_key(&self) -> String {
-        // The prefix `of-` keeps the subject from being a whole segment of the key. For such a key,
-        // a logout would block writes for only ten seconds.
+        // If the subject is a whole segment of a key's name, as in `sess:alice`, a logout blocks
+        // writes to that key for only ten seconds. The prefix `of-` avoids that case, so that
+        // writes stay blocked.
         format!("sess:of-{}", self.name)
     }
 
@@ -169,7 +171,8 @@ impl User {
             .context("this kind of access is not stored in a record")
     }
 
-    /// Returns whether `access_kind` currently grants access.
+    /// Returns whether the user's token, session or credential of the kind `access_kind` is
+    /// currently accepted.
     pub async fn has_access(&self, node: &Node, access_kind: AccessKind) -> Result<bool> {
         let store = self.store(node)?;
         let name = Some(&*self.name);
@@ -234,8 +237,9 @@ impl User {
         })
     }
 
-    /// Finishes a request that began while `access_kind` was valid. Returns whether the request
-    /// gained access.
+    /// Imitates the final write of a request that began before the user's access ended, such as
+    /// saving a session. Returns whether the write was accepted or has made `access_kind` valid
+    /// again.
     pub async fn write_late(&self, node: &Node, access_kind: AccessKind) -> Result<bool> {
         let store = self.store(node)?;
         let context = RotateContext::new(&*self.name);
@@ -258,10 +262,12 @@ impl User {
                 unless_refused(touch.await)?.is_some()
                     || unless_refused(store.create_family(bound, CALL_TIMEOUT).await)?.is_some()
             }
-            // A blocked `SET` still returns OK, so that the application sees no error. Only the
-            // read below shows whether it took effect.
+            // After a logout, the node ignores a `SET` of the session's key but still returns OK,
+            // so that the application sees no error. Only the read below shows whether the `SET`
+            // took effect.
             AccessKind::RedisSession => self.save_in_redis(node).await.map(|_| false)?,
-            // No request writes these kinds back.
+            // No request saves these kinds of access again when it finishes, so there is no late
+            // write to test.
             AccessKind::AccessToken
             | AccessKind::ApiKey
             | AccessKind::ClientSecret

@@ -1,6 +1,7 @@
 //! Checks that a write is visible and durable as soon as a follower has acknowledged it to the
-//! caller, even if the leader doesn't know yet that it is committed. Also checks that a leader and
-//! one follower can't serve stale reads in a cluster of five.
+//! caller, even if the leader doesn't know yet that the write is committed. Also checks that, in a
+//! cluster of five, a leader and one follower that are partitioned from the others serve no stale
+//! reads.
 
 use std::time::Duration;
 
@@ -12,8 +13,9 @@ use tokio::time::sleep;
 use crate::callers::{CALL_TIMEOUT, Callers};
 use crate::control::FaultRequest;
 
-/// The delay after healing the cluster. It lets followers report to the leader, and lets distant
-/// followers request commit promises, with which they acknowledge a write after their own fsync.
+/// How long the test waits after it has ended all faults. In that time, the followers report to the
+/// leader, and distant followers subscribe to its *commit promises*. Such a promise lets a follower
+/// acknowledge a write as soon as its own fsync has finished.
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
 const KIND: &str = "acknowledged";
 
@@ -27,8 +29,9 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a write through one follower is visible on another follower. The reader's disk is
-/// stalled, and the writer is isolated before it can report its fsync to the leader.
+/// Checks that a write that one follower has acknowledged is visible to a read on a second
+/// follower. To make that hard, the second follower's disk is stalled, and the first follower is
+/// isolated before it can report its fsync to the leader.
 async fn check_visibility(callers: &Callers) -> Result<()> {
     let (_, followers) = heal_cluster(callers).await?;
     let [writer, reader, ..] = followers[..] else { return Ok(()) };
@@ -42,8 +45,8 @@ async fn check_visibility(callers: &Callers) -> Result<()> {
     Ok(())
 }
 
-/// Checks that an acknowledged write survives if the followers' disks are slow, the followers then
-/// lose power, and they must continue without the leader.
+/// Checks that an acknowledged write survives this sequence: the followers' disks are slow during
+/// the write, the leader is then isolated, and all followers lose power and restart.
 async fn check_durability(callers: &Callers) -> Result<()> {
     let (leader, followers) = heal_cluster(callers).await?;
     let writer = callers.tenant_on(*followers.first().context("no initial follower")?)?;
@@ -52,8 +55,9 @@ async fn check_durability(callers: &Callers) -> Result<()> {
     }
 
     if let Err(error) = put(&writer, "durable").await {
-        // With local timing, a stalled fsync outlasts the election timeout, so the cluster may lose
-        // its leader. The write is then not acknowledged, and there is nothing to check.
+        // With the timers for a single region, a stalled fsync takes longer than the election
+        // timeout. The cluster may then lose its leader and fail the write, which leaves no
+        // acknowledged write to check. With other timers, a failed write is an error.
         return if callers.cluster.timing == Timing::Local { Ok(()) } else { Err(error) };
     }
 

@@ -41,8 +41,9 @@ enum KeyOperation {
     Incr { answer: Option<i64> },
 }
 
-/// The commands that set, increment and get a number, for each way of storing it. `K` stands for
-/// the key and `V` for a value. `|` separates commands that are sent in one pipeline.
+/// For each way of storing a number in Redis, the commands that set, increment and get that number.
+/// `K` stands for the key and `V` for a value. `|` separates commands that are sent in one
+/// pipeline.
 const COMMAND_TEMPLATES: [[&str; 3]; 6] = [
     ["SET K V", "INCR K", "GET K"],
     ["HSET K number V", "HINCRBY K number 1", "HGET K number"],
@@ -68,8 +69,8 @@ impl Operation for KeyOperation {
     type Object = KeyState;
 
     fn apply(&self, state: &KeyState) -> Vec<KeyState> {
-        // The model has no clock. So for a key with a TTL, it considers both cases: the key still
-        // exists, or it has expired.
+        // The checker's model of a key doesn't track time. So if the key has a TTL, the model
+        // allows both possibilities: the key still exists, or it has expired.
         let expired = state.filter(|(_, expires)| *expires).map(|_| None);
         let step = |state: KeyState| match *self {
             Self::Set { value, expires } => Some(Some((value, expires))),
@@ -235,7 +236,8 @@ pub async fn verify(callers: &Callers) -> Result<()> {
 
     let node = callers.initial_voters()[0];
     let nodes_in_use = &callers.control.nodes_in_use;
-    // Keep the node from being removed during the expiry check. No workload has this index.
+    // Mark the node as in use, so that it is not removed from the cluster during the expiry check.
+    // The map's keys are workload indexes, and `OBJECT_KINDS` is an index that no workload has.
     nodes_in_use.borrow_mut().insert(OBJECT_KINDS, BTreeSet::from([node]));
     let mut connection = Connection::new(node);
     let started_at = now();
@@ -275,7 +277,8 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
 
         for _ in 0..COMMANDS_PER_CALLER {
             sleep(choose(|rng| rng.random_range(Duration::ZERO..CALL_DELAY_MAX))).await;
-            // Values are 1,000 apart, so that increments of one value never reach another.
+            // The values that callers set are 1,000 apart, so that incrementing one of them never
+            // produces another.
             let value = values.fetch_add(1, Ordering::Relaxed) * 1_000;
             let ttl_ms = choose(|rng| rng.random_range(1..3_000));
             let set_with_ttl = if set.starts_with("HSET") {

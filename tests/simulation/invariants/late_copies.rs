@@ -19,34 +19,38 @@ use crate::control::FaultRequest;
 use crate::node::client_address;
 
 const GRACE: Duration = Duration::from_secs(2);
-/// The number of rotations between a refresh and its delayed duplicate. It exceeds the number of
-/// recent rotations that a family's ring buffer holds.
+/// The number of further rotations between a refresh and the arrival of its delayed duplicate. A
+/// family keeps fewer rotations than this in its list of recent rotations, so the original refresh
+/// is no longer in that list.
 const ROTATIONS_BETWEEN: usize = 5;
 /// The request id that the delayed request and its retry share.
 const REQUEST_ID: RequestId = RequestId([7; 16]);
 
 pub async fn verify(callers: &Callers) -> Result<()> {
     let (leader, status) = callers.leader_status().await?;
-    // Prefer the leader as the serving node. It is missing from the list if it joined later,
-    // because only the initial voters have a pinned client.
+    // Sort the leader to the front, so that it serves the requests that are not delayed. The list
+    // contains only the initial voters, because only they have a client of their own. If the leader
+    // joined later, a follower serves those requests.
     let mut voters = callers.initial_voters();
     voters.sort_by_key(|node| *node != leader);
     let [serving, node, ..] = voters[..] else { bail!("no node follows") };
     let tenant = callers.tenant_on(serving)?;
 
     if status.level >= Level::OF_ROTATION_TRAILS.0 {
-        // The node can't detect a delay in the network. So the family must recognise the duplicate
-        // by its stored request id.
+        // A node can't detect that a request was delayed in the network. It must recognise the
+        // delayed duplicate by the request id that the family has stored with the rotation.
         check_delayed_refresh(callers, &tenant, node, FaultRequest::Delay(node), false).await?;
     }
 
-    // Here another caller rotates first (`true`), so the retry is a replay, which doesn't store its
-    // request id. The node itself must detect that it was frozen.
+    // With `true`, another caller rotates the token first. The retry is then a replay, and the
+    // family doesn't store the request id of a replay. So the node can't recognise the delayed
+    // request by its id, and must instead detect that it was frozen itself.
     check_delayed_refresh(callers, &tenant, node, FaultRequest::Freeze(node), true).await
 }
 
-/// Sends a refresh to `node`, where the fault `delay` holds it up, and retries it through `tenant`.
-/// Checks that the original request is harmless when it is finally processed.
+/// Sends a refresh request to `node`, and uses the fault `delay` to keep the node from processing
+/// it. Meanwhile retries the refresh through `tenant`. Checks that the original request does no
+/// harm when the node finally processes it.
 async fn check_delayed_refresh(
     callers: &Callers,
     tenant: &Tenant,

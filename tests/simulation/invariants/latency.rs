@@ -1,6 +1,6 @@
-//! In a fault-free multi-region cluster, leadership moves to the centre and stays there. Each read
-//! and write then takes one round trip. If the leader becomes unreachable, a write completes well
-//! within the clients' 5 s timeout.
+//! Checks latencies in a cluster that spans several regions. Without faults, the leadership must
+//! move to the centre and stay there, and each read and write must then take one round trip. If the
+//! leader becomes unreachable, a write must still complete well within the clients' 5 s timeout.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::control::FaultRequest;
 use crate::regions::Regions;
 use crate::world::now;
 
-/// The timeout for leadership to reach the centre. A move takes 30 s, or twice that after a recent
-/// move.
+/// The timeout for the leadership to move to the centre. The cluster waits 30 s before it moves the
+/// leadership, or 60 s if the leadership has moved recently.
 const LEADER_MOVE_TIMEOUT: Duration = Duration::from_secs(75);
-/// The latency that a call may take beyond one round trip. It covers fsync, batching and jitter,
-/// which the simulation rounds up to whole ticks. It is shorter than any round trip, so that a
-/// second round trip is detected.
+/// The time that a call may take in addition to one round trip between regions. This margin covers
+/// fsync, batching and jitter, which the simulation rounds up to whole ticks. The margin is shorter
+/// than any such round trip, so a call that needs two round trips fails the check.
 const LATENCY_MARGIN: Duration = Duration::from_millis(35);
 /// The maximum failover time: three missed heartbeats, an election, and the new leader's first
 /// entry.
@@ -27,8 +27,8 @@ const FAILOVER_MAX: Duration = Duration::from_millis(3_500);
 const SAMPLE_COUNT: usize = 5;
 
 pub async fn verify(callers: &Callers) -> Result<()> {
-    // Skip seeds without regions, and seeds that change the membership, because those transfer the
-    // leadership explicitly.
+    // Skip this check if the simulated cluster has only one region. Also skip it if the simulation
+    // changes the membership, because the test then chooses the leader itself.
     let Some(regions) = callers.cluster.regions.filter(|_| !callers.cluster.changes_members) else {
         return Ok(());
     };
@@ -69,7 +69,8 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     let (_, after) = callers.leader_status().await?;
     ensure!(after.term == before.term, "an election took place without any fault");
 
-    // Measure a failover from node 1, which is not at the centre and so is not the leader.
+    // Isolate the leader, and measure how long a write through node 1 takes. Node 1 is not the
+    // isolated leader, because it is outside the central region.
     callers.control.request(FaultRequest::Isolate(leader)).await;
     let started_at = now();
     let node = 1;

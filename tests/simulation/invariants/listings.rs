@@ -34,7 +34,8 @@ pub async fn verify(callers: &Callers) -> Result<()> {
             model.insert(key, index);
         }
 
-        // Compare one listing with the model.
+        // List the records under one index key, and compare the result with the records that the
+        // test expects there.
         let queried = numbered_key("index", nth % INDEX_KEYS);
         let page = tenant.find_records("listed", queried, None, 100, CALL_TIMEOUT).await?;
         let found: BTreeSet<_> = page.value.records.iter().map(|record| record.key).collect();

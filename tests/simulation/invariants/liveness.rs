@@ -11,7 +11,8 @@ use crate::callers::Callers;
 use crate::control::FaultRequest;
 use crate::world::now;
 
-/// The time that pings need to detect a connection broken by a one-way partition.
+/// The time that HTTP/2 keepalive pings need to detect that a one-way partition has broken a
+/// connection.
 const FAILURE_DETECTION_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns the maximum time until an unreachable leader is replaced.
@@ -51,7 +52,7 @@ async fn time_first_write(tenants: &[Tenant], timeout: Duration) -> Result<Durat
     Ok(written?)
 }
 
-/// Returns one pinned tenant handle per node.
+/// Returns one tenant handle for each of `nodes`. Each handle sends its calls only to its own node.
 fn tenants(callers: &Callers, nodes: &[usize]) -> Result<Vec<Tenant>> {
     nodes.iter().map(|node| callers.tenant_on(*node)).collect()
 }

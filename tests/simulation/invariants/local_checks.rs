@@ -27,7 +27,8 @@ const RANDOM_PHASE_DURATION: Duration = Duration::from_secs(10);
 const USERS: usize = 4;
 /// The timeout of a check, long enough for a frozen node to resume and respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// A timeout that is long enough for a locally served response.
+/// A timeout that is long enough for a check that a node serves from its own state, without
+/// contacting other nodes.
 const LOCAL_RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The fault that hits a follower just before logins are revoked.
@@ -43,7 +44,8 @@ enum FollowerFault {
 
 struct Users<'c> {
     callers: &'c Callers,
-    /// One pinned client per node, including removed nodes.
+    /// One client for each node, including removed nodes. Each client sends its calls only to its
+    /// own node.
     nodes: Vec<Client>,
     logins: Cell<u64>,
 }
@@ -115,7 +117,8 @@ impl Users<'_> {
         CheckedLogin::new(&self.callers.cluster_client, TENANT, number, method).await
     }
 
-    /// Returns the clients of two random members other than `excluded`.
+    /// Returns the clients through which to send revocations: those of two random members other
+    /// than `excluded`.
     fn revokers(&self, excluded: Option<usize>) -> Vec<Client> {
         let mut nodes = self.callers.initial_voters();
         nodes.retain(|node| Some(*node) != excluded);
@@ -132,8 +135,8 @@ impl Users<'_> {
             let login = self.log_in().await?;
             sleep_random(100..1_500).await;
             match login.end_and_check(&self.revokers(None), &self.nodes, CHECK_TIMEOUT).await {
-                // A failed call is not a violation: the client doesn't retry an erasure whose
-                // outcome is unknown.
+                // A failed call doesn't violate the invariant. Failures are expected under faults,
+                // because the client doesn't retry an erasure whose outcome is unknown.
                 Err(error) if error.is::<jeton_client::Error>() => {}
                 responses => control.add_operations(responses?),
             }
@@ -165,8 +168,8 @@ impl Users<'_> {
             })
             .await;
 
-        // Ignore errors of these admin calls. Disabling local checks always times out, because it
-        // waits for the unreachable follower.
+        // Ignore errors of these admin calls. The call that disables local checks always times out
+        // here, because it waits for the unreachable follower.
         let admin = self.nodes[leader - 1].admin();
         let short_timeout = LOCAL_RESPONSE_TIMEOUT;
         if fault == FollowerFault::TurnedOff {
@@ -180,7 +183,8 @@ impl Users<'_> {
                 .await;
         }
 
-        // Heal the fault during the checks, so that a frozen follower resumes with checks queued.
+        // End the follower's fault while the token checks are still in flight. A frozen follower
+        // then finds those checks waiting when it resumes.
         let revokers = self.revokers(Some(node));
         let timeout = if is_frozen { CHECK_TIMEOUT } else { short_timeout };
         let revocations =

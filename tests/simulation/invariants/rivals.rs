@@ -25,14 +25,17 @@ use crate::network::SimulatedNetwork;
 use crate::node::peer_address;
 use crate::world::now;
 
-/// The time that all followers need to grant their new leader a lease.
+/// The time that all followers need to receive a heartbeat from their new leader. From then on, the
+/// leader lease makes them refuse votes for other candidates.
 const LEASE_GRANT_DELAY: Duration = Duration::from_millis(300);
 
-/// Deposes a new leader, and checks that it is replaced quickly. The rival is the partitioned node
-/// `isolated`, which can't win.
+/// Makes a newly elected leader lose its leadership through another candidate's vote request, and
+/// checks that the cluster soon has a leader again. The other candidate is the partitioned node
+/// `isolated`, which can't win the election.
 pub async fn verify(callers: &Callers, isolated: usize) -> Result<()> {
     let rival = status(callers, isolated).await?.node_id;
-    // The current leader becomes a follower when it transfers its leadership to `winner`.
+    // The current leader is called `follower` here, because it is about to transfer its leadership
+    // to `winner`.
     let (follower, before) = wait_for_leader_after(callers, isolated, 0).await?;
     let winner =
         callers.initial_voters().into_iter().find(|node| ![isolated, follower].contains(node));
@@ -82,14 +85,17 @@ async fn wait_for_leader_after(
     }
 }
 
-/// Sends `node` a vote request on behalf of `rival`, and checks that the vote is granted. This
-/// imitates a request that arrived before the node granted the winner its lease.
+/// Sends `node` a vote request in the name of the candidate `rival`, and checks that `node` grants
+/// the vote. This imitates overlapping elections, in which the rival's request arrives before
+/// `node` has accepted the winner as its leader.
 async fn vote_for(rival: u64, term: u64, node: usize, status: &ClusterStatus) -> Result<()> {
     let identity = Identity { cluster: status.cluster.context("no cluster")?, node: rival };
     let mut peers = Peers::new(Arc::new(SimulatedNetwork), identity, Arc::new(MemDisk::new()));
     let member = Member { peer_addr: peer_address(node).to_string(), client_addr: String::new() };
 
-    // Claim the longest possible log, and a leadership transfer, which overrides the lease.
+    // Make sure that the node grants the vote. The request claims the longest possible log. It also
+    // claims to be part of a leadership transfer, for which a node votes even while the current
+    // leader's lease is valid.
     let vote = Vote::<LeaderId<u64, u64>>::new(term, rival);
     let last_log_id = Some(LogId::new(vote.leader_id, u64::MAX));
     let request = VoteRequest { vote, last_log_id, leadership_transfer: true };

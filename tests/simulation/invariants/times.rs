@@ -42,7 +42,8 @@ async fn check_grace(callers: &Callers) -> Result<()> {
         sleep(LIFETIME).await;
     }
 
-    // Rotate once more, so that the latest rotation is still within its grace.
+    // Rotate once more, so that the family has a rotation whose grace is still running. That grace
+    // must not apply to the first token.
     tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
     let response = tenant.rotate(&first.token, context(), CALL_TIMEOUT).await?;
     let is_reuse = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
@@ -71,8 +72,8 @@ async fn check_lifetime(callers: &Callers) -> Result<()> {
     .await
 }
 
-/// Checks that a record or key expires after [`LIFETIME`], by polling `exists`. The item must have
-/// been written between `started_at` and this call.
+/// Checks that a record or Redis key expires after [`LIFETIME`], by polling `exists`. The record or
+/// key must have been written between `started_at` and the call of this function.
 pub async fn check_expiry(
     control: &FaultControl,
     started_at: Duration,

@@ -1,4 +1,5 @@
-//! `CollectExpired`: deletes records that were kept after they expired.
+//! `CollectExpired`: deletes the expired records of a kind that is configured to keep its records
+//! after they expire.
 
 use jeton_types::command::{CollectExpired, Operation};
 use jeton_types::ids::Mac;

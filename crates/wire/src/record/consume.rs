@@ -1,4 +1,5 @@
-//! `Consume`: returns a record's value once. Creating a family may also consume a record.
+//! `Consume`: returns a record's value, and marks the record as used, so that only one caller gets
+//! the value. A request that creates a family can also consume a record.
 
 use jeton_types::command::Consume;
 use jeton_types::reply::{ConsumedRecord, Done};

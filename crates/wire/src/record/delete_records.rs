@@ -1,4 +1,4 @@
-//! `DeleteRecords`: deletes all records with an index key.
+//! `DeleteRecords`: deletes all records that are indexed under a given index key.
 
 use jeton_types::command::DeleteRecords;
 use jeton_types::reply::Done;

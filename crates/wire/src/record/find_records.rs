@@ -1,4 +1,4 @@
-//! `FindRecords`: lists the records with an index key, page by page.
+//! `FindRecords`: lists the records that are indexed under a given index key, page by page.
 
 use jeton_types::ids::{KeyDigest, RecordKind, TenantId};
 use jeton_types::reply::{RecordPage, RecordView};

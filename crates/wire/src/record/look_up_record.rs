@@ -22,7 +22,8 @@ impl Wire<Option<By>> for RecordName {
     }
 
     fn from_wire(pb: Option<By>) -> Result<Self, Violation> {
-        // The leading `/` keeps the name of the `oneof` out of the field path: see `prefix_path`.
+        // With a leading `/`, an error names the field without the enclosing `oneof` as a prefix:
+        // see `prefix_path`.
         match pb {
             Some(By::Key(key)) => decode_field("/key", key).map(Self::Key),
             Some(By::IndexKey(key)) => decode_field("/index_key", key).map(Self::Index),

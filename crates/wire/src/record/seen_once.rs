@@ -16,6 +16,7 @@ request!(
     }
 );
 response!(
-    /// Decodes whether the proof was presented for the first time.
+    /// Decodes the response, which is a success without data if the proof was presented for the
+    /// first time.
     Done::Fresh => SeenOnceResponse {} -> ()
 );

@@ -10,6 +10,6 @@ request!(
     RequireReauthentication = RequireReauthenticationRequest { subject: subject, reason: reason }
 );
 response!(
-    /// Decodes whether the requirement took effect.
+    /// Decodes the response, which carries no data if the subject is now required to log in again.
     Done::Cut => RequireReauthenticationResponse {} -> ()
 );

@@ -40,8 +40,9 @@ pub fn encode_request(header: Header<'_>, revoke: &RevokeWhere) -> v1::RevokeWhe
 
 /// Encodes the criteria and exceptions of a revocation.
 ///
-/// If `all_users` is set, `whole_tenant` stays unset. An older node ignores `all_users`, and would
-/// otherwise revoke the whole tenant. Without `whole_tenant`, it rejects the request.
+/// A request with `all_users` must not also set `whole_tenant`. A node of an older release ignores
+/// `all_users`, so with `whole_tenant` it would revoke the whole tenant. Without `whole_tenant`,
+/// that node safely rejects the request.
 fn encode_selection(revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
     let (except_family_ids, except_sessions) = encode_except(&revoke.except);
     v1::RevokeWhereRequest {
@@ -65,7 +66,8 @@ pub fn encode_grant(header: Header<'_>, revoke: &RevokeGrant) -> v1::RevokeWhere
     }
 }
 
-/// Builds the request that counts how much a revocation would match.
+/// Builds the request for a dry run, which counts the logins that the revocation would match
+/// without revoking them.
 #[must_use]
 pub fn encode_dry_run(tenant: &TenantId, revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest { tenant: tenant.to_wire(), dry_run: true, ..encode_selection(revoke) }

@@ -36,6 +36,6 @@ pub(crate) fn decode_request(request: v1::SendSignalRequest) -> Result<Write, Vi
 }
 
 response!(
-    /// Decodes whether the signal was accepted.
+    /// Decodes the response, which carries no data if the signal was accepted.
     Done::SignalSent => SendSignalResponse {} -> ()
 );

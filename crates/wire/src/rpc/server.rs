@@ -23,7 +23,7 @@ type HttpResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 /// The handler of a unary gRPC method, which takes and returns encoded messages.
 pub type Method = Box<dyn FnOnce(Request<Bytes>) -> ResponseFuture<Bytes> + Send>;
 
-/// The request size limit of a gRPC service, with methods that serve calls under that limit.
+/// Serves the calls of a gRPC service, and enforces the service's size limit for requests.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Limits {
     /// Size of the largest request; 4 MiB if it is `None`.

@@ -18,7 +18,8 @@ read_request!(GetSessionRequest { session: &SessionId } => Query::Session);
 /// Builds the response.
 ///
 /// # Errors
-/// Returns a [`Failure`] if the session's `dead` field holds a refusal that maps to a gRPC error.
+/// Returns a [`Failure`] if the refusal that explains why the session is inactive (`dead`) can only
+/// be sent as a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     session: SessionView,

@@ -1,4 +1,4 @@
-//! `ListSessionClients`: lists the clients for which families were bound to a session.
+//! `ListSessionClients`: lists the OAuth clients that have had a family bound to a given session.
 
 use jeton_types::ids::{ClientId, SessionId, TenantId};
 use jeton_types::reply::Page as Rows;

@@ -46,7 +46,8 @@ pub(crate) fn decode_request(request: v1::ListSessionsRequest) -> Result<Query, 
 /// Builds the response.
 ///
 /// # Errors
-/// Returns a [`Failure`] if a session's `dead` field holds a refusal that maps to a gRPC error.
+/// Returns a [`Failure`] if the refusal that explains why a session is inactive (`dead`) can only
+/// be sent as a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     page: Rows<SessionView, SessionId>,

@@ -9,7 +9,8 @@ use crate::field::{Wire as _, message, stored_attributes};
 use crate::pb::v1;
 use crate::{Failure, refusal};
 
-// `dead` is converted separately below, because encoding a refusal can fail.
+// The field `dead`, which holds the refusal of an inactive session, is not listed here. It is
+// converted separately below, because encoding a refusal can fail.
 message!(SessionView = Session {
     session: session,
     subject: subject,
@@ -34,7 +35,8 @@ pub(super) fn encode(view: SessionView) -> Result<v1::Session, Failure> {
 
 pub(super) fn decode(mut pb: v1::Session) -> Result<SessionView, Violation> {
     let dead = pb.dead.take().map(refusal::decode).transpose()?;
-    // Take the attributes out first, so that they are not validated like those of a request.
+    // Remove the attributes before `from_wire` runs. It would validate them as request input, but
+    // values that are already stored must be accepted unchanged.
     let attributes = stored_attributes(take(&mut pb.attributes));
     Ok(SessionView { dead, attributes, ..SessionView::from_wire(pb)? })
 }

@@ -13,7 +13,7 @@ use crate::response::read_response;
 pub struct Count {
     /// The number of matching families. A lower bound if `at_least` is set.
     pub families: u64,
-    /// Whether counting stopped early, so that there are at least this many.
+    /// Whether counting stopped early, so that `families` is only a lower bound.
     pub at_least: bool,
 }
 

@@ -29,9 +29,11 @@ request!(CreateFamily = CreateFamilyRequest, checked by check_request);
 
 /// Rejects a request with `mint` set, or with an all-zero family id.
 ///
-/// `mint` asks the node to generate the token. The node does so and clears the flag before
-/// decoding, so the flag only remains inside a transaction, where minting is unsupported. The
-/// all-zero id is reserved because the Go client uses it for "no family".
+/// `mint` asks the node to generate the token. For a standalone request, the node has already done
+/// that and cleared the flag. So the flag can only still be set inside a transaction, where the
+/// node doesn't generate tokens.
+///
+/// The all-zero id is reserved, because the Go client uses it to mean "no family".
 fn check_request(request: &v1::CreateFamilyRequest) -> Result<(), Violation> {
     if request.mint {
         let problem = "is not allowed in a transaction: create the family in a call of its own";

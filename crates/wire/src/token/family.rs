@@ -44,7 +44,8 @@ choice!(
     |_| "is missing or unknown: name one"
 );
 
-// `dead` is converted separately below, because encoding a refusal can fail.
+// The field `dead`, which holds the refusal of an inactive family, is not listed here. It is
+// converted separately below, because encoding a refusal can fail.
 message!(FamilyView = Family {
     family: family_id,
     subject: subject,
@@ -74,7 +75,8 @@ message!(FamilyView = Family {
 /// Encodes a family.
 ///
 /// # Errors
-/// Returns a [`Failure`] if the family's `dead` field holds a refusal that maps to a gRPC error.
+/// Returns a [`Failure`] if the refusal that explains why the family is inactive (`dead`) can only
+/// be sent as a gRPC error.
 pub fn encode(view: FamilyView) -> Result<v1::Family, Failure> {
     let family = view.to_wire();
     Ok(v1::Family { dead: view.dead.map(refusal::encode).transpose()?, ..family })
@@ -87,7 +89,8 @@ pub fn encode(view: FamilyView) -> Result<v1::Family, Failure> {
 pub fn decode(mut pb: v1::Family) -> Result<FamilyView, Violation> {
     let dead = pb.dead.take().map(refusal::decode).transpose()?;
 
-    // Take the stored texts out first, so that they are not validated like those of a request.
+    // Remove the IP address and the attributes before `from_wire` runs. It would validate them as
+    // request input, but values that are already stored must be accepted unchanged.
     let ip = take(&mut pb.ip);
     let attributes = take(&mut pb.attributes);
     let ip = stored_text(ip);

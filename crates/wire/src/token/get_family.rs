@@ -59,7 +59,8 @@ pub(crate) fn decode_request(request: v1::GetFamilyRequest) -> Result<Query, Vio
 /// Builds the response.
 ///
 /// # Errors
-/// Returns a [`Failure`] if the family's `dead` field holds a refusal that maps to a gRPC error.
+/// Returns a [`Failure`] if the refusal that explains why the family is inactive (`dead`) can only
+/// be sent as a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     family: FamilyView,

@@ -81,7 +81,8 @@ fn parse_page_token(text: &str, tenant: &TenantId, query: &FamilyQuery) -> Optio
 /// Builds the response: families in the order of their creation, without payloads.
 ///
 /// # Errors
-/// Returns a [`Failure`] if a family's `dead` field holds a refusal that maps to a gRPC error.
+/// Returns a [`Failure`] if the refusal that explains why a family is inactive (`dead`) can only be
+/// sent as a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     page: Page<FamilyView>,

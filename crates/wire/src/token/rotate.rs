@@ -26,7 +26,7 @@ pub enum Rotated {
     Replayed {
         /// The non-secret parts of the successor.
         token: IssuedTokenParts,
-        /// The successor, as the earlier caller encrypted it.
+        /// The successor token, encrypted by the caller whose request performed the rotation.
         seal: Bytes,
     },
     /// A concurrent caller already holds a newer token.
@@ -40,7 +40,7 @@ pub enum Rotated {
 }
 
 impl std::fmt::Debug for Rotated {
-    /// Leaves out the seal.
+    /// Formats the result without the sealed successor token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Rotated(token) => f.debug_tuple("Rotated").field(token).finish(),
@@ -85,7 +85,8 @@ pub(crate) fn decode_request(request: v1::RotateRequest) -> Result<Write, Violat
     let digest = decode_field("successor.secret_digest", successor.secret_digest)?;
     let losers = decode_field("losers", request.losers)?;
 
-    // A MAC means that the token is native. Only opaque tokens may be rotated without a seal.
+    // Only native tokens have a MAC. The rotation of a native token must include the sealed
+    // successor, which is optional only for opaque tokens.
     if successor.seal.is_empty() && mac.is_some() {
         let problem = "is empty: seal the successor under a key derived from the presented token";
         return Err(Violation::new("successor.seal", problem));

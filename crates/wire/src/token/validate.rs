@@ -43,7 +43,8 @@ pub(crate) fn decode_request(request: v1::ValidateRequest) -> Result<Query, Viol
 /// Builds the response with the token's family.
 ///
 /// # Errors
-/// Returns a [`Failure`] if the family's `dead` field holds a refusal that maps to a gRPC error.
+/// Returns a [`Failure`] if the refusal that explains why the family is inactive (`dead`) can only
+/// be sent as a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
     family: FamilyView,

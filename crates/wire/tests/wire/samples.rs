@@ -198,7 +198,8 @@ pub fn opaque_token() -> Presented {
     Presented::Opaque(SecretDigest([21; 16]))
 }
 
-/// Returns a request that rotates an opaque token with `Losers::Adopt` and without a seal.
+/// Returns a request that rotates an opaque token without a sealed successor. With `Losers::Adopt`,
+/// its successor becomes valid even if another request rotates the token first.
 pub fn adopt() -> CheckedRequest {
     let rotate = Rotate {
         token: opaque_token(),

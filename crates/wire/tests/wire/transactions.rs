@@ -19,7 +19,8 @@ use jeton_wire::transaction::transact::{self, BranchResult, Transacted};
 use crate::arrival::round_trip;
 use crate::{records, samples};
 
-/// Returns every operation that can be part of a transaction, and the MACs that they present.
+/// Returns a sample of every operation that a transaction can contain, and the MACs of the tokens
+/// that those operations present.
 fn parts() -> (Vec<Part>, Vec<Option<Mac>>) {
     let all = samples::all().into_iter().chain(records::all());
     let mut has_rotation = false;

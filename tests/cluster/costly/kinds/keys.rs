@@ -1,5 +1,5 @@
-//! Expensive commands of the Redis protocol. A short command can make a node process a whole value,
-//! so most kinds repeat a short command on large keys.
+//! Expensive commands of the Redis protocol. Even a short command can make a node process a whole
+//! value, so most of these requests repeat a short command on keys with large values.
 
 use std::time::Duration;
 
@@ -12,16 +12,17 @@ use crate::costly::request::{Commands, Request};
 
 /// The maximum number of keys that a connection may watch.
 const WATCHED_MAX: usize = 1_000;
-/// The number of commands in a pipeline, and of large keys in a database. Nodes limit neither
-/// number, so the test chooses one that it can afford: this many large keys take 128 MB.
+/// The number of commands in a pipeline, and also the number of large keys in a database. Nodes
+/// limit neither number, so this value is chosen to keep the test's memory use reasonable: 500
+/// large keys take 128 MB.
 const BULK_COUNT: usize = 500;
 
 fn line(line: impl AsRef<str>) -> Commands {
     Commands::line(line)
 }
 
-/// Stores a value of almost the maximum size under the key `text`. It leaves enough space for a
-/// full transaction of `APPEND` commands.
+/// Stores a Redis string of almost the maximum size under the key `text`. The string can still grow
+/// by 10,000 bytes, which is enough for the longest transaction of one-byte `APPEND` commands.
 pub async fn store_text(setup: &Setup<'_>) -> Result<()> {
     let value = setup.rng.text(setup.rng.near(KEY_VALUE_BYTES_MAX - 10_000));
     setup.run(Commands::new(["SET", "text", value])).await
@@ -43,8 +44,9 @@ pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
     ];
 
     for (command, element, count) in kinds {
-        // Replace `@` with the index in hex, which is shorter than decimal. A sorted set's element
-        // (`@ @`) also gets a pseudo-random score, which must be decimal.
+        // Replace `@` with the element's index in hexadecimal, which is shorter than decimal. The
+        // template `@ @` stands for the score and the member of a sorted set. The score is a
+        // pseudo-random number, which Redis requires in decimal.
         let element = |index: usize| match element {
             "@ @" => format!("{} {index:04x}", index * 7_919 % 13_001),
             _ => element.replace('@', &format!("{index:04x}")),
@@ -58,11 +60,12 @@ pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Repeats each command in transactions of various lengths, and in one pipeline. A short run (a
-/// slice) uses only one of the commands.
+/// Builds requests that repeat each of `commands`: transactions of various lengths, and one
+/// pipeline. The short version of the test uses only one of the commands.
 ///
 /// Each request replaces `%%` in key names with its own random prefix, so that it writes new keys.
-/// Nodes limit how much a transaction reads, so it can write more new keys than existing ones.
+/// New keys permit larger transactions, because overwriting an existing key counts towards the
+/// limit on how much a transaction may read.
 fn repeated_requests(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
     let rng = &setup.rng;
     let mut requests = Vec::new();
@@ -78,12 +81,13 @@ fn repeated_requests(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
     requests
 }
 
-/// Returns all items in the soak test, and one random item in a short run (a slice).
+/// Returns all items in the soak test, but only one random item in the short version of the test.
 pub fn sample<'a, T>(setup: &Setup<'_>, all: &'a [T]) -> &'a [T] {
     if setup.rng.is_slice { &all[setup.rng.below(all.len())..][..1] } else { all }
 }
 
-/// Builds commands whose last argument repeats up to `count_max` times. A number replaces `#####`.
+/// Builds Redis commands whose last argument is repeated up to `count_max` times. In each
+/// repetition, `#####` is replaced by a different number.
 fn wide_requests(setup: &Setup<'_>, commands: &[(&str, &str)], count_max: usize) -> Vec<Request> {
     let mut requests = Vec::new();
     for (command, word) in sample(setup, commands) {
@@ -129,7 +133,8 @@ pub async fn setrange(setup: &Setup<'_>) -> Result<Flood> {
     Ok(repeated_requests(setup, &[line(format!("SETRANGE %%##### {last_offset} x"))]).into())
 }
 
-/// Builds unions, intersections and differences of maximum-size sets, most of which are stored.
+/// Builds commands that compute unions, intersections and differences of maximum-size sets. Most of
+/// the commands also store their result.
 pub async fn combine(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
     let stores =
@@ -270,8 +275,8 @@ pub async fn watch(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.collect::<Vec<_>>().into())
 }
 
-/// Builds writes that return large values. Nodes cache the replies to writes for retries, including
-/// these values.
+/// Builds Redis writes that return large values. They are expensive because nodes cache the whole
+/// reply to each write, in case the write is retried.
 pub async fn getset(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     let value = setup.rng.text(setup.rng.near(KEY_VALUE_BYTES_MAX));
@@ -292,8 +297,8 @@ pub async fn expiry(setup: &Setup<'_>) -> Result<Flood> {
     Ok(vec![large.numbered(setup.rng.scaled(BULK_COUNT)).request(), small.request()].into())
 }
 
-/// Builds requests that keep writing and flushing keys, while the sweep removes the keys of earlier
-/// flushes.
+/// Builds requests that keep writing Redis keys and flushing the database. Meanwhile, the
+/// background sweep has to remove the keys that earlier flushes have deleted.
 pub async fn flush(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let large = line(format!("SETRANGE k##### {} x", KEY_VALUE_BYTES_MAX - 1));
@@ -322,7 +327,7 @@ pub async fn long(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.into())
 }
 
-/// Builds requests for large replies that the client never reads.
+/// Builds Redis commands with large replies. The client never reads those replies.
 pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     let disconnect_after = Duration::from_millis(setup.rng.scaled(2_000) as u64);

@@ -1,7 +1,7 @@
 //! Expensive operations of the API. Each is sent over gRPC and as JSON, both singly and in batches.
 //!
-//! A node always reads or writes a whole row, so most kinds refer to many large rows in a short
-//! request.
+//! A node always reads or writes a whole row. So most of these requests are short, but refer to
+//! many large rows.
 
 use anyhow::Result;
 use base64::Engine as _;
@@ -14,8 +14,8 @@ use crate::costly::api::{self, Call, MESSAGE_BYTES_MAX, PIPELINE_OPERATIONS_MAX 
 use crate::costly::phase::{Flood, Setup};
 use crate::costly::request::{Protocol, Request, Template, UNIQUE_ID, UNIQUE_TEXT};
 
-/// A subject with two OAuth clients, each with about a thousand maximum-size families. That almost
-/// fills a roster, the list of families against which a cap is checked.
+/// A subject with two OAuth clients, each of which has about a thousand maximum-size families. That
+/// is nearly the maximum length of the list of families that a node keeps for checking a cap.
 const LARGE_SUBJECT: &str = "crowd";
 /// Lifetime of records, in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
@@ -56,8 +56,8 @@ fn session(setup: &Setup<'_>, name: &str, payload_bytes: usize) -> Value {
     merge(login(setup, setup.subject(), payload_bytes), json!({"session": name}))
 }
 
-/// Returns a record of the phase's subject with the maximum number of index keys. Its kind is named
-/// after the subject.
+/// Returns the JSON fields of a record that has the maximum number of index keys. The subject of
+/// `setup` is both the record's subject and the name of its kind.
 fn record(setup: &Setup<'_>, key: &str, bytes: usize) -> Value {
     let index: Vec<_> = (0..INDEX_KEYS_MAX).map(id).collect();
     json!({"kind": setup.subject(), "key": key, "value": setup.rng.base64(bytes),
@@ -84,7 +84,7 @@ async fn store_large_subject(setup: &Setup<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Stores the largest families and sessions for the phase's subject.
+/// Stores families and sessions of the maximum size for the subject of `setup`.
 pub async fn store_logins(setup: &Setup<'_>, count: usize) -> Result<()> {
     let count = setup.rng.scaled(count);
     setup.repeat(count, "CreateFamily", family(setup, setup.subject(), PAYLOAD_BYTES_MAX)).await?;
@@ -175,8 +175,9 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds requests that create a family with a cap, for a subject that has many families.
 ///
-/// The first such request reads all of the subject's families. If it is refused, or its transaction
-/// aborts after the eviction, the next request must read them again.
+/// To check the cap, the first such request reads all of the subject's families. These requests are
+/// refused, or their transaction aborts after it has evicted families. So nothing is stored, and
+/// every request has to read all families again.
 pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
     store_large_subject(setup).await?;
 
@@ -199,8 +200,9 @@ pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
 
-/// Builds requests that create a family with a cap. The first request evicts a thousand
-/// maximum-size families, and each later one checks a full list of the subject's families.
+/// Builds requests that create a family with a cap. The first request revokes a thousand
+/// maximum-size families to meet the cap. Each later request has to check the cap against a list of
+/// the subject's families that has the maximum length.
 pub async fn evictions(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     setup.repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX), "CreateFamily", large.clone()).await?;
@@ -229,7 +231,8 @@ pub async fn listings(setup: &Setup<'_>) -> Result<Flood> {
     Ok(setup.calls(64, calls)?.into())
 }
 
-/// Builds counts and dry runs of revocations, which read thousands of maximum-size families.
+/// Builds requests that count families, and dry runs of revocations. Each has to read thousands of
+/// maximum-size families.
 pub async fn counts(setup: &Setup<'_>) -> Result<Flood> {
     store_large_subject(setup).await?;
     let calls = [
@@ -249,7 +252,8 @@ pub async fn find(setup: &Setup<'_>) -> Result<Flood> {
     let indexed = json!({"kind": setup.subject(), "indexKey": id(0)});
     let page = merge(indexed.clone(), json!({"pageSize": PAGE_ROWS_MAX}));
     let mut requests = setup.calls(32, [("FindRecords", page), ("GetRecord", indexed.clone())])?;
-    // Replies to `LookUpRecord` are cached for retries, so it is not batched.
+    // Send `LookUpRecord` singly rather than in batches, because the nodes cache each of its large
+    // replies for retries.
     requests.push(Call::new("LookUpRecord", merge(indexed, json!({"guesser": id(0)})))?.grpc());
     Ok(Flood { requests, operations_max: 4_000 })
 }
@@ -294,8 +298,9 @@ fn unique_name(setup: &Setup<'_>) -> String {
     [UNIQUE_TEXT, setup.rng.text(ID_BYTES_MAX - UNIQUE_TEXT.len())].concat()
 }
 
-/// Builds revocations with maximum-length names. Nodes give all revocations priority, so these
-/// compete directly with the bystander's.
+/// Builds revocations with maximum-length names. Nodes give priority to the revocations of all
+/// tenants, so these requests compete directly with the other tenant's revocations, whose latency
+/// the test measures.
 pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
     let name = unique_name(setup);
     let reason = setup.rng.text(REASON_BYTES_MAX);
@@ -308,8 +313,8 @@ pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 30_000 })
 }
 
-/// Builds requests that end sessions with the maximum number of OAuth clients, and requests that
-/// revoke a subject's many large logins with one exception.
+/// Builds two kinds of requests. The first ends a session that has the maximum number of OAuth
+/// clients. The second revokes all but one of a subject's many large logins.
 pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 2 * ENDED_MAX).await?;
 
@@ -328,8 +333,8 @@ pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 5_000 })
 }
 
-/// Builds checks of access tokens whose family has the longest possible chain of large parent
-/// families.
+/// Builds requests that check access tokens. Each token's family has the maximum number of ancestor
+/// families, all of which are large.
 pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     let mut last_family = json!("");
@@ -344,8 +349,8 @@ pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
     Ok(setup.calls(256, calls)?.into())
 }
 
-/// Builds thousands of requests that wait for one lock and time out, and requests for many other
-/// leases that expire together.
+/// Builds thousands of requests that wait for the same lock until they time out. Also builds
+/// requests that acquire many other locks, whose leases all expire at the same time.
 pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
     let lock = setup.rng.text(ID_BYTES_MAX);
     let name = unique_name(setup);
@@ -362,8 +367,8 @@ pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 40_000 })
 }
 
-/// Publishes a maximum-size result of a single flight, and builds requests that fetch or republish
-/// it.
+/// Publishes a maximum-size result of a single flight, in which a lock's holder shares its result
+/// with waiting callers. Builds requests that fetch that result or publish it again.
 pub async fn flights(setup: &Setup<'_>) -> Result<Flood> {
     let lock = setup.rng.text(ID_BYTES_MAX);
     let lock_fields = json!({"lock": lock, "holder": "first"});

@@ -14,8 +14,9 @@ fn eval(script: &str, key: &str, n: usize) -> Commands {
     Commands::new(["EVAL", &script, "1", key, &n.to_string()])
 }
 
-/// Builds requests that run each script with various values of `n`, up to the maximum that is given
-/// with the script. Also builds transactions that repeat the script with one of these values.
+/// Builds the requests for `scripts`, each of which is a Lua source and the maximum for its
+/// argument `n`. Each script is run with various values of `n`. Further requests are transactions
+/// that repeat a script with one of those values.
 fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
     let rng = &setup.rng;
     let mut requests = Vec::new();

@@ -39,12 +39,12 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns the node flags that configure the costly tenant's OAuth clients. Writes their keys to
-/// `dir`.
+/// Returns the node flags that configure the OAuth clients of the tenant that sends expensive
+/// requests. Writes those clients' keys to `dir`.
 pub fn flags(dir: &Path) -> Result<Vec<String>> {
     let public_key = URL_SAFE_NO_PAD.encode(signing_key()?.public_key());
-    // Make up an RSA modulus without a private key. An invalid signature is as expensive to verify
-    // as a valid one.
+    // Use arbitrary bytes as the RSA modulus. The test needs no matching private key, because an
+    // invalid signature is as expensive to verify as a valid one.
     let modulus = URL_SAFE_NO_PAD.encode([0xd7; RSA_BYTES]);
     let keys = json!({"keys": [
         {"kid": "EdDSA", "kty": "OKP", "crv": "Ed25519", "x": public_key},
@@ -67,8 +67,8 @@ pub fn flags(dir: &Path) -> Result<Vec<String>> {
 }
 
 async fn store_issuer(setup: &Setup<'_>) -> Result<()> {
-    // The kinds of a mixed phase are set up concurrently, so none can rely on another to create the
-    // issuer.
+    // Create the tenant's issuer unless it exists. Several kinds of requests may be prepared
+    // concurrently, so no kind can assume that another has already created the issuer.
     let issuers = setup.call("ListIssuers", json!({})).await?;
     if issuers["issuers"].as_array().is_none_or(Vec::is_empty) {
         setup.call("SetIssuer", json!({"url": ISSUER})).await?;
@@ -108,8 +108,8 @@ pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
     ];
 
     let mut requests = Vec::new();
-    // Always include the first shape, which is valid, so that even a short run has a request that
-    // succeeds.
+    // Always include the first of the body templates in `shapes`, which is a valid request. So even
+    // the short version of the test sends a request that succeeds.
     for (method, first, middle, last) in shapes[..1].iter().chain(sample(setup, &shapes[1..])) {
         for count in setup.rng.sizes_up_to((MESSAGE_BYTES_MAX - 100) / middle.len()) {
             let body = format!(r#"{{"tenant":"{COSTLY}",{first}{}{last}}}"#, middle.repeat(count));
@@ -200,8 +200,8 @@ pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.into())
 }
 
-/// Builds a Global Token Revocation for a user with many large logins. When the request is
-/// repeated, they are already revoked.
+/// Builds a Global Token Revocation request for a user with many large logins. Only the first
+/// request revokes the logins; its repetitions find them already revoked.
 pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 500).await?;
     let body = json!({"sub_id": {"format": "opaque", "id": setup.subject()}}).to_string();
