@@ -32,15 +32,24 @@ public sealed interface Access {
    */
   record Stale(Optional<Duration> age) implements Access {}
 
-  /** The claim that matched a revocation. All matches except {@code IAT} are exact. */
+  /**
+   * The claim by which a token matched a revocation. With {@code IAT}, the token may in fact have
+   * been issued shortly after the revocation. All other matches are certain.
+   */
   enum Basis {
     /** The token was revoked by its id. */
     JTI,
     /** The token's family has ended or is suspended. */
     FAMILY,
-    /** The token's position precedes a matching cutoff. */
+    /**
+     * The token's position ({@code jpos}) shows that it was issued before a revocation that matches
+     * its claims.
+     */
     POSITION,
-    /** The token has no position, and may have been issued before a matching cutoff. */
+    /**
+     * The token has no position ({@code jpos}), and its {@code iat} shows that it may have been
+     * issued before a revocation that matches its claims.
+     */
     IAT,
     /** The token's user, client or tenant is suspended. */
     SUSPENSION,

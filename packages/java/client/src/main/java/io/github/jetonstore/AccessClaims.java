@@ -11,8 +11,10 @@ import java.util.stream.Stream;
 
 /**
  * The claims of an access token whose signature and expiry you have verified. Pass every claim that
- * the token has, because a missing claim matches no revocation. A view is exact only if the claims
- * include the position.
+ * the token has, because a missing claim matches no revocation.
+ *
+ * <p>Include the position if possible. Without it, cutoffs are compared with {@code iat}, so a
+ * token that was issued a few seconds after a revocation may be denied, too.
  *
  * @param id {@code jti}, or empty if there is none
  * @param subject {@code sub}, or empty if there is none
@@ -40,7 +42,8 @@ public record AccessClaims(
   private static final Pattern INVALID_CHARACTER = Pattern.compile("[\\p{Cc}\\p{Cs}]");
 
   /**
-   * Validates the claims, because no revocation would match an invalid one.
+   * Validates the claims. An invalid claim would match no revocation, so a revoked token could
+   * appear active.
    *
    * @param id {@code jti}, or empty if there is none
    * @param subject {@code sub}, or empty if there is none

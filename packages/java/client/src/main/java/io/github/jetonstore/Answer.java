@@ -53,7 +53,7 @@ public sealed interface Answer<T> {
    *
    * @param <T> the value's type
    * @param value the call's result
-   * @param position the position of the decision
+   * @param position the cluster's position at which it accepted or refused the call
    */
   record Accepted<T>(T value, long position) implements Answer<T> {
     @Override
@@ -77,7 +77,7 @@ public sealed interface Answer<T> {
    *
    * @param <T> the value's type
    * @param refusal the reason for the refusal
-   * @param position the position of the decision
+   * @param position the cluster's position at which it accepted or refused the call
    */
   record Refused<T>(Refusal refusal, long position) implements Answer<T> {
     @Override

@@ -95,8 +95,9 @@ final class Caller implements AutoCloseable {
    */
   JsonObject call(Call call) {
     Retry retry = new Retry(call.isRead());
-    // Time spent waiting for a permit counts toward the request's age, because the cluster applies
-    // the grace period as of the call's start.
+    // Take the start time before waiting for a free slot among the calls in flight. The request's
+    // age must include that wait, because the cluster checks a token's grace period as of the
+    // moment when the call began.
     long startedAt = MonotonicClock.now();
     try {
       if (call.waitMs() > 0) {

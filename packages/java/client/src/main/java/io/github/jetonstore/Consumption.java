@@ -38,7 +38,8 @@ public final class Consumption extends Request<Consumption> {
   }
 
   /**
-   * Identifies the requester, for record kinds that limit failed lookups.
+   * Identifies who presents the record's key. Some record kinds limit the failed lookups of each
+   * requester, to prevent guessing.
    *
    * @param guesser the digest of the requester's session or IP address
    * @return this object, for chaining
@@ -48,7 +49,9 @@ public final class Consumption extends Request<Consumption> {
   }
 
   /**
-   * Revokes everything derived from the record if the record was already consumed.
+   * Treats a second attempt to consume the record as theft. If the record was already consumed, the
+   * cluster revokes everything that was created from it, such as the family of an authorization
+   * code.
    *
    * @return this object, for chaining
    */

@@ -51,14 +51,17 @@ final class Credentials {
     return apiKey;
   }
 
-  /** Reloads the files, and returns whether their contents have changed. */
+  /**
+   * Reloads the API key file and the TLS files, and returns whether their contents have changed.
+   */
   synchronized boolean renew() {
     List<String> before = contents;
     try {
       read();
       context();
     } catch (UncheckedIOException | IllegalArgumentException e) {
-      // A file is being replaced. Keep using the previous credentials.
+      // A credentials file is unreadable or invalid, probably because it is being replaced. Keep
+      // using the previous credentials.
       return false;
     }
     return !contents.equals(before);

@@ -51,7 +51,8 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
     String name = "";
     String id = "";
     StringBuilder data = new StringBuilder();
-    // Comments don't reset the timeout: a node that has lost its majority keeps sending them.
+    // Only events reset the timeout. The stream's comment lines don't, because a node that has lost
+    // its majority keeps sending comments.
     long deadline = MonotonicClock.now() + timeoutMs;
     while (true) {
       String line = lines.poll(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS);

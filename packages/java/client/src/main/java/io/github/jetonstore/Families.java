@@ -96,7 +96,8 @@ public final class Families {
    * Revokes a family and all its tokens.
    *
    * @param familyId the family's id, as 32 hexadecimal digits
-   * @param reason a description that later refusals include, or empty
+   * @param reason your explanation, which the cluster returns when it later refuses an affected
+   *     token or session. May be empty
    * @return the result of the revocation, or a refusal with {@code TENANT_UNKNOWN}, {@code
    *     NAME_REUSED} or {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out

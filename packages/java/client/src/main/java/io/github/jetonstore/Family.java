@@ -22,9 +22,9 @@ import java.util.OptionalLong;
  * @param payload the application's data, which listings omit
  * @param version the version as it was read, for conditional updates
  * @param generation the generation of the newest token
- * @param createdPosition the position of the creation
+ * @param createdPosition the cluster's position at which it was created
  * @param createdAt when it was created
- * @param originPosition the position after which revocations apply
+ * @param originPosition the origin position: only revocations after it have an effect
  * @param authenticatedAt the position at which the user's password was checked, if known
  * @param rotatedAt the time of the last rotation, or of the creation if there was none
  * @param expiresAt the absolute expiry time

@@ -12,9 +12,9 @@ import io.github.jetonstore.json.JsonObject;
 public record FamilyCap(int max, Scope scope, Policy policy) {
   /** The families that count toward the limit. */
   public enum Scope {
-    /** All of the subject's families. */
+    /** All of the user's families count toward the limit, whatever their OAuth client. */
     SUBJECT,
-    /** The subject's families at this client. */
+    /** Only the user's families for the same OAuth client count toward the limit. */
     SUBJECT_CLIENT
   }
 

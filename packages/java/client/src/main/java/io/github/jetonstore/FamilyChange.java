@@ -41,7 +41,8 @@ public final class FamilyChange extends Request<FamilyChange> {
   }
 
   /**
-   * Sets the grace period. This turns {@link #graceUntilUsed} off, unless the update also sets it.
+   * Sets the family's grace period to a fixed duration. If the family had the option {@link
+   * #graceUntilUsed}, it loses that option, unless this update sets the option again.
    *
    * @param grace how long a spent token can still be exchanged for its successor
    * @return this object, for chaining

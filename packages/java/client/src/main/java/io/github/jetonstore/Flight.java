@@ -46,7 +46,7 @@ public final class Flight {
   }
 
   /**
-   * Accepts only results that are newer than a previous result.
+   * Makes this caller ignore a result that it has already received, and all older results.
    *
    * @param fence the previous {@link Result#fence}
    * @return this object, for chaining
@@ -74,7 +74,8 @@ public final class Flight {
   }
 
   /**
-   * The result of a single flight.
+   * The result of {@link Locks#singleFlight}, which one caller has computed for all concurrent
+   * callers.
    *
    * @param content the bytes that the work returned
    * @param fence the fencing token of the lease under which the work ran

@@ -13,7 +13,8 @@ import java.util.List;
  * @param position the position of issue, for the {@code jpos} claim of accompanying access tokens
  * @param expiresAt the family's absolute expiry
  * @param idleExpiresAt when the family ends if the token isn't exchanged before
- * @param evictedFamilyIds the families that a new family's cap revoked, oldest first
+ * @param evictedFamilyIds the families that were revoked to keep the user within a {@link
+ *     FamilyCap}, oldest first
  */
 public record IssuedToken<T>(
     T token,

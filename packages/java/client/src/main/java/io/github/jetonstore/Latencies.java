@@ -12,7 +12,9 @@ import java.util.stream.Stream;
 
 /** Tracks the round-trip time to each endpoint, and schedules its measurement. */
 final class Latencies {
-  /** The round-trip time of a node that is unreachable or not ready. */
+  /**
+   * The value that stands in for the round-trip time of a node that is unreachable or not ready.
+   */
   static final long NONE = Long.MAX_VALUE;
 
   private static final long LATENCY_TOLERANCE_NS = 5_000_000;
@@ -32,7 +34,10 @@ final class Latencies {
         && measuring.add(node);
   }
 
-  /** Records a measurement, unless the client has failed over from the node in the meantime. */
+  /**
+   * Records a node's measured round-trip time. Discards the value if the client marked the node as
+   * failed while the measurement was running.
+   */
   synchronized void finish(URI node, long roundTripNs) {
     if (measuring.contains(node)) {
       set(node, roundTripNs);
@@ -53,7 +58,8 @@ final class Latencies {
    * lowest latency.
    */
   synchronized URI choose(URI preferred, URI current) {
-    // Keep the current node until its first measurement completes, because it may be the fastest.
+    // Don't switch nodes before the current node's latency has been measured, because the current
+    // node may turn out to be the fastest.
     if (roundTripsNs.isEmpty()
         || measuring.contains(current) && !roundTripsNs.containsKey(current)) {
       return current;

@@ -23,7 +23,10 @@ public final class Lease implements AutoCloseable {
    */
   private static final double CLOCK_DRIFT_MARGIN = 0.04;
 
-  /** The longest interval between expiry checks. Timers stop while the machine is suspended. */
+  /**
+   * The longest interval between two checks of whether the lease has expired. One timer for the
+   * expiry would not suffice, because timers stop while the machine is suspended.
+   */
   private static final long EXPIRY_CHECK_INTERVAL_MS = 1_000;
 
   /** Identifies the lease in requests, by lock, holder and fence. */
@@ -137,7 +140,10 @@ public final class Lease implements AutoCloseable {
     }
   }
 
-  /** Removes the callbacks, so that a loss after the work is done doesn't interrupt its thread. */
+  /**
+   * Removes the callbacks for the loss of the lease. Otherwise a callback could interrupt a thread
+   * that has already finished its work under the lock.
+   */
   synchronized void clearListeners() {
     if (!ended) {
       listeners.clear();
@@ -180,7 +186,7 @@ public final class Lease implements AutoCloseable {
         recordRenewal(sentAt);
       }
     } catch (JetonException e) {
-      // Retry soon, while the lease may still be valid.
+      // The renewal has failed, but the lease may still be valid. Schedule another renewal soon.
       synchronized (this) {
         renewAt = MonotonicClock.now() + Math.max(1, ttlMs / 30);
       }

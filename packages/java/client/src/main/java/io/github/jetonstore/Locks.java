@@ -7,7 +7,10 @@ import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 
-/** Distributed locks with leases, and single flight across processes. */
+/**
+ * Provides distributed locks with leases. With {@link #singleFlight}, one caller computes a result
+ * for all concurrent callers, even in different processes.
+ */
 public final class Locks {
   /**
    * If acquiring a lock took longer than the TTL divided by this number, the lease is renewed
@@ -16,8 +19,8 @@ public final class Locks {
   private static final int SLOW_ACQUIRE_TTL_DIVISOR = 10;
 
   /**
-   * How long a caller waits for its result to be published. After this time, publishing continues
-   * in the background.
+   * How long the caller that did the work of {@link #singleFlight} waits until its result is stored
+   * for the other callers. After this time, storing continues in the background.
    */
   private static final long PUBLISH_WAIT_MS = 5_000;
 
@@ -80,8 +83,9 @@ public final class Locks {
   }
 
   /**
-   * Runs the work in one of all concurrent callers, across processes, and shares the result. If the
-   * work fails, the next caller runs it. Callers wait up to the tenant's timeout.
+   * Runs a computation once for all callers that request it concurrently, even in different
+   * processes. One caller runs {@code work}, and all callers receive its result. If the work fails,
+   * the next caller runs it. Callers wait up to the tenant's timeout.
    *
    * @param <E> the exception that the work may throw
    * @param flight the lock and its options
@@ -154,7 +158,8 @@ public final class Locks {
       return scope.withRequestId(id).change("LockService/Acquire", request, wait);
     } catch (JetonException e) {
       if (!e.outcomeKnown()) {
-        // Withdraw the abandoned request, so that others need not wait for it to expire.
+        // The cluster may have queued or granted this request for the lock. Withdraw the request,
+        // so that other callers need not wait until it expires.
         JsonObject withdrawal =
             new JsonObject().put("lock", request.text("lock")).put("acquireId", id);
         scope.caller().run(() -> scope.change("LockService/Withdraw", withdrawal, Duration.ZERO));
@@ -175,7 +180,8 @@ public final class Locks {
 
       byte[] result = work.run(lease);
       lease.clearListeners();
-      // Publish even if the lease has expired locally: it may still be valid in the cluster.
+      // Try to store the result for the other callers even if this process considers its lease
+      // expired. The cluster may still consider the lease valid.
       boolean isLate = !lease.isHeld();
       JsonObject request = new JsonObject().put("lease", lease.identity).put("ttlMs", flight.keep);
       request.put("sealedResult", seal(flight, lease.fence()).seal(result, RandomBytes::generate));

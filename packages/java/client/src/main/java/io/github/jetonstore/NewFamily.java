@@ -109,9 +109,11 @@ public final class NewFamily extends Request<NewFamily> {
   }
 
   /**
-   * Extends the grace of the latest spent token until its successor is first used, however late.
-   * Without this call, the tenant's {@code grace_until_used} setting still applies. To opt out of
-   * that setting, call only {@link #grace}.
+   * Lets the most recently spent token be presented again until its successor is first used,
+   * however long that takes.
+   *
+   * <p>A family also gets this behaviour if the tenant's setting {@code grace_until_used} is on. To
+   * override that setting with a fixed grace period, call {@link #grace} and not this method.
    *
    * @return this object, for chaining
    */
@@ -120,7 +122,8 @@ public final class NewFamily extends Request<NewFamily> {
   }
 
   /**
-   * Sets the position of the authentication, so that all later revocations apply.
+   * Sets the cluster's position at the time when the user authenticated. Every matching revocation
+   * after that position takes effect, even one that was made before this request.
    *
    * @param position the {@link Tenant#position} that you read before checking the password
    * @return this object, for chaining

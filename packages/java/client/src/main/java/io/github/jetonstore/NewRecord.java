@@ -57,7 +57,8 @@ public final class NewRecord extends Request<NewRecord> {
   }
 
   /**
-   * Replaces the record only if it has not been deleted and recreated. All nodes must have level 9.
+   * Replaces the record only if it has not been deleted and recreated. The cluster's feature level
+   * ({@link JetonClient#level}) must be at least 9.
    *
    * @param position the expected {@link StoredRecord#createdPosition}
    * @return this object, for chaining
@@ -67,7 +68,8 @@ public final class NewRecord extends Request<NewRecord> {
   }
 
   /**
-   * Sets the lifetime. By default a record never expires, which is allowed only without roots.
+   * Sets the record's lifetime. By default a record never expires. A record that has {@link Roots}
+   * must be given an expiry.
    *
    * @param lifetime the time until the expiry, at most 400 days
    * @return this object, for chaining
@@ -161,7 +163,8 @@ public final class NewRecord extends Request<NewRecord> {
   }
 
   /**
-   * Sets the position of the authentication, so that all later revocations apply.
+   * Sets the cluster's position at the time when the user authenticated. Every matching revocation
+   * after that position takes effect, even one that was made before this request.
    *
    * @param position the {@link Tenant#position} that you read before checking the password
    * @return this object, for chaining
@@ -171,8 +174,8 @@ public final class NewRecord extends Request<NewRecord> {
   }
 
   /**
-   * Derives the record from a source record, so that revocations since the source's creation apply
-   * to both.
+   * Declares that this record is derived from another record, the source. Revocations made since
+   * the source was created then apply to this record, too.
    *
    * @param source the source record's key
    * @return this object, for chaining

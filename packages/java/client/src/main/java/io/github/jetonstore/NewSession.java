@@ -67,7 +67,8 @@ public final class NewSession extends Request<NewSession> {
   }
 
   /**
-   * Sets the position of the authentication, so that all later revocations apply.
+   * Sets the cluster's position at the time when the user authenticated. Every matching revocation
+   * after that position takes effect, even one that was made before this request.
    *
    * @param position the {@link Tenant#position} that you read before checking the password
    * @return this object, for chaining

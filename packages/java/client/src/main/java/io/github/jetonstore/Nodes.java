@@ -65,7 +65,8 @@ final class Nodes {
       URI polledNode = current;
       background.execute(() -> applyStatus(polledNode, status(polledNode)));
 
-      // Skip latency measurements if the client is already using its only endpoint.
+      // Latencies only serve to choose among endpoints. Don't measure them if there is just one
+      // endpoint and the client is already using it.
       if (!endpoints.equals(List.of(current))) {
         endpoints.stream()
             .filter(latencies::begin)
@@ -76,8 +77,9 @@ final class Nodes {
   }
 
   /**
-   * Fails over from a node, unless another call already has. The new node is the reported leader if
-   * that is an endpoint, and otherwise the next node.
+   * Switches the client away from a failed node, unless another call has already done so. The
+   * client switches to {@code leader} if that is a configured endpoint, and otherwise to the next
+   * node.
    */
   synchronized void failOver(URI node, URI leader, String cause) {
     long now = MonotonicClock.now();
@@ -162,7 +164,7 @@ final class Nodes {
           leader = node;
         }
       } catch (IllegalArgumentException e) {
-        // This member has no usable address.
+        // Skip this member, because the client address that it reports is invalid.
       }
     }
 
@@ -174,7 +176,8 @@ final class Nodes {
       members = reportedMembers.stream().filter(transport.credentials::maySendTo).toList();
     }
 
-    // Ignore the leader if the client has failed over since it requested this status.
+    // Choose a node based on this status only if the client has not failed over since requesting
+    // it. Otherwise the reported leader may be out of date.
     if (current.equals(polledNode)) {
       boolean isForced = leader != null && preferLeader == PreferLeader.ALWAYS;
       current = isForced ? leader : latencies.choose(leader, current);

@@ -58,7 +58,8 @@ public final class Pepper {
    * @throws IllegalArgumentException if the key has an unpaired surrogate
    */
   public Opener opener(String key) {
-    // Without the prefix, the decryption key would begin with the digest, which the cluster stores.
+    // The prefix "open:" makes the decryption key unrelated to digest(key). Without the prefix, the
+    // digest that the cluster stores would reveal the first bytes of the decryption key.
     return new Opener(derive("open:" + key));
   }
 

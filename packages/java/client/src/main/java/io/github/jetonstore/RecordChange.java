@@ -31,8 +31,8 @@ public final class RecordChange extends Request<RecordChange> {
   }
 
   /**
-   * Applies the update only if the record has not been deleted and recreated. All nodes must have
-   * level 9.
+   * Applies the update only if the record has not been deleted and recreated. The cluster's feature
+   * level ({@link JetonClient#level}) must be at least 9.
    *
    * @param position the expected {@link StoredRecord#createdPosition}
    * @return this object, for chaining

@@ -130,7 +130,8 @@ public final class Records {
   }
 
   /**
-   * Reads a record of a kind that limits failed lookups.
+   * Reads a record by its primary key. Use this method for record kinds that limit how many failed
+   * lookups a requester may make, to prevent guessing.
    *
    * @param key the record's kind and key
    * @param guesser the digest of the requester's session or IP address
@@ -143,7 +144,8 @@ public final class Records {
   }
 
   /**
-   * Reads a record by an index key, for a kind that limits failed lookups.
+   * Reads a record by one of its index keys. Use this method for record kinds that limit how many
+   * failed lookups a requester may make, to prevent guessing.
    *
    * @param indexKey the record kind and the index key
    * @param guesser the digest of the requester's session or IP address
@@ -173,8 +175,8 @@ public final class Records {
   }
 
   /**
-   * Deletes a record, unless it was changed or recreated since it was read. All nodes must have
-   * level 9.
+   * Deletes a record, unless it was changed or recreated since it was read. The cluster's feature
+   * level ({@link JetonClient#level}) must be at least 9.
    *
    * @param read the record as it was read
    * @return whether the record existed, or a refusal with {@code NOT_FOUND} or {@code
@@ -199,7 +201,8 @@ public final class Records {
    */
   public Answer<StoredRecord> take(RecordKey key) {
     while (true) {
-      // Taking a record grants access, so it never includes a suspended one.
+      // Use a new handle that hides suspended records, even if this handle includes them. The
+      // caller may grant access based on the record that it takes.
       Answer<StoredRecord> read = new Records(scope).get(key);
       if (!(read instanceof Answer.Accepted<StoredRecord> found)) {
         return read;
@@ -230,7 +233,8 @@ public final class Records {
   }
 
   /**
-   * Deletes up to 1,000 expired records of a kind that retains them.
+   * Deletes up to 1,000 expired records. This is needed only for record kinds that are configured
+   * to keep their records after the expiry.
    *
    * @param kind the record kind, 1 to 256 bytes
    * @param before only records that expired before this time are deleted
@@ -260,7 +264,7 @@ public final class Records {
    * Accepts a proof, such as a DPoP proof or a client assertion, if it is presented for the first
    * time. Otherwise it is refused with {@code REPLAY}.
    *
-   * @param id the kind of proof, and its id ({@code jti})
+   * @param id the record kind under which such proofs are stored, and the proof's id ({@code jti})
    * @param issuer the proof's issuer ({@code iss})
    * @param expiresAt when the proof expires ({@code exp})
    * @return {@link Done#DONE}, or a refusal with {@code REPLAY} or {@code EXPIRED}. {@link Answer}
@@ -275,7 +279,7 @@ public final class Records {
    * Accepts a proof the first time, and refuses it with {@code REPLAY} afterwards. Prefer this
    * overload: the time of issue lets a restored cluster distinguish new proofs from old ones.
    *
-   * @param id the kind of proof, and its id ({@code jti})
+   * @param id the record kind under which such proofs are stored, and the proof's id ({@code jti})
    * @param issuer the proof's issuer ({@code iss})
    * @param expiresAt the absolute expiry time
    * @param issuedAt the time of issue ({@code iat})
@@ -313,7 +317,7 @@ public final class Records {
    *
    * @param key the record's kind and key
    * @param sealed the ciphertext
-   * @param opener one of the value's openers
+   * @param opener one of the decryption keys that were passed to {@link #seal}
    * @return the plaintext, or empty if the opener is wrong or the value belongs to another record
    */
   public Optional<byte[]> open(RecordKey key, byte[] sealed, Opener opener) {

@@ -54,8 +54,9 @@ public final class RefreshContext extends Request<RefreshContext> {
   }
 
   /**
-   * Makes your successor of an opaque token valid even if another caller rotated the token first.
-   * Use it with frameworks that generate tokens before they call the store.
+   * Makes the successor that you pass to a refresh valid even if another caller has already rotated
+   * the presented opaque token. By default, you would receive that caller's successor instead. Use
+   * this option with frameworks that generate tokens before they call the store.
    *
    * @return this object, for chaining
    */

@@ -17,29 +17,35 @@ public sealed interface Refusal {
 
   /** The reason of a refusal. */
   enum Code {
-    /** The target doesn't exist, or the token is not authentic. */
+    /** The requested item doesn't exist, or the presented token is not authentic. */
     NOT_FOUND,
-    /** The target was revoked. */
+    /** The requested token, family, session or record was revoked. */
     REVOKED,
-    /** The target has expired. */
+    /** The requested token, family, session or record has expired. */
     EXPIRED,
     /** The token was issued to another client. */
     CLIENT_MISMATCH,
-    /** The token is bound to another key or certificate. */
+    /**
+     * The token is bound to a different DPoP key or client certificate than the request presented.
+     */
     BINDING_MISMATCH,
     /**
-     * The token is authentic, but this cluster never issued it: its data was rolled back or forked.
+     * The token is authentic, but the cluster has no record of issuing it. This means that the
+     * cluster's data was rolled back, or that a copy of the cluster issued the token.
      */
     INTEGRITY,
     /** A spent token was presented outside its grace period. */
     REUSED,
-    /** The request is too old to be recognized as a retry. */
+    /**
+     * The request is so old that the cluster can no longer determine whether it has already
+     * executed the request.
+     */
     STALE_REQUEST,
     /** The request id was already used for a different request. */
     NAME_REUSED,
     /** The id or key is already in use. */
     ALREADY_EXISTS,
-    /** The target has changed since it was read. */
+    /** The record, family or session no longer has the version that the request expects. */
     VERSION_MISMATCH,
     /** The tenant doesn't exist. */
     TENANT_UNKNOWN,
@@ -51,13 +57,13 @@ public sealed interface Refusal {
     CAP_REACHED,
     /** The session has ended or doesn't exist. */
     SESSION_DEAD,
-    /** The target is suspended. */
+    /** The request concerns a user, OAuth client, family or tenant that is suspended. */
     SUSPENDED,
     /** The new opaque token is already in use. */
     DIGEST_IN_USE,
     /** Another caller holds the lock. */
     HELD,
-    /** The lease has ended. */
+    /** The caller no longer holds the lock, because its lease has ended. */
     LOST,
     /** The presented values don't match the record's preconditions. */
     PRECONDITION_FAILED,
@@ -65,15 +71,18 @@ public sealed interface Refusal {
     ALREADY,
     /** There were too many failed attempts. */
     ATTEMPTS_EXCEEDED,
-    /** The proof was presented before. */
+    /** The single-use proof, such as a DPoP proof or a client assertion, was presented before. */
     REPLAY,
-    /** The new family's code doesn't exist. */
+    /** The authorization code from which the family was to be created doesn't exist. */
     CODE_NOT_FOUND,
-    /** The presented values don't match the preconditions of the new family's code. */
+    /**
+     * The values that were presented with the authorization code don't match the preconditions
+     * stored with that code.
+     */
     CODE_PRECONDITION_FAILED,
-    /** The new family's code was already consumed. */
+    /** The authorization code from which the family was to be created has already been used. */
     CODE_ALREADY,
-    /** The new family's code has expired. */
+    /** The authorization code from which the family was to be created has expired. */
     CODE_EXPIRED,
     /** A reason that was added in a later release. See {@link Refusal#message}. */
     UNRECOGNIZED
@@ -95,7 +104,7 @@ public sealed interface Refusal {
       implements Refusal {}
 
   /**
-   * The target has expired.
+   * The requested token, family, session or record has expired.
    *
    * @param code {@code EXPIRED} or {@code CODE_EXPIRED}
    * @param message a human-readable description
@@ -128,7 +137,7 @@ public sealed interface Refusal {
       implements Refusal {}
 
   /**
-   * The target has changed since it was read.
+   * The record, family or session no longer has the version that the request expects.
    *
    * @param code {@code VERSION_MISMATCH}
    * @param message a human-readable description

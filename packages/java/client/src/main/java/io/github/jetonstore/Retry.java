@@ -93,7 +93,8 @@ final class Retry {
 
   /** Returns the exception for a call that is cancelled before its response arrives. */
   JetonException cancellationError(String reason, String detail) {
-    // An attempt without a reply may have reached a node.
+    // A write that is still in flight may have reached a node, so it is unknown whether the write
+    // took effect.
     isOutcomeUnknown |= isInFlight && !isRead;
     return new JetonException(reason, detail + unknownOutcomeHint(), false, !isOutcomeUnknown);
   }

@@ -8,11 +8,17 @@ public enum RevocationCause {
   TOKEN,
   /** The family was revoked because a spent token was presented again. */
   REUSE,
-  /** A call of {@link Revocations#revoke} matched by exact keys. */
+  /**
+   * The cause is a call of {@link Revocations#revoke} that named its target by id, such as a user
+   * or an OAuth client.
+   */
   CUTOFF,
   /** The user must log in again, because of {@link Revocations#requireReauthentication}. */
   REAUTHENTICATION,
-  /** A newer family evicted the family under a {@link FamilyCap}. */
+  /**
+   * The family was revoked to make room for a newer family, because the user had reached a {@link
+   * FamilyCap}.
+   */
   EVICTED,
   /** The session has ended. */
   SESSION,
@@ -22,7 +28,10 @@ public enum RevocationCause {
   ACCESS_TOKEN,
   /** The code that the family was made from was presented again. */
   CODE_REPLAY,
-  /** A call of {@link Revocations#revoke} matched by criteria other than exact keys. */
+  /**
+   * The cause is a call of {@link Revocations#revoke} with criteria that need a scan, such as an IP
+   * range or attribute values.
+   */
   PREDICATE,
   /** A value that was added in a later release of the cluster. */
   UNRECOGNIZED

@@ -20,7 +20,8 @@ public sealed interface RevocationChange {
   record SessionEnded(String session) implements RevocationChange {}
 
   /**
-   * All older tokens that match every field were revoked. An empty field matches any value.
+   * A revocation of all tokens that were issued before it and that match every field below. An
+   * empty field matches any value.
    *
    * @param subject the user's id ({@code sub})
    * @param client the OAuth client's id
@@ -56,14 +57,14 @@ public sealed interface RevocationChange {
   /**
    * A suspension has begun.
    *
-   * @param what the target of the suspension
+   * @param what the user, OAuth client, family or tenant that the suspension applies to
    */
   record Suspended(Suspendable what) implements RevocationChange {}
 
   /**
    * A suspension was lifted.
    *
-   * @param what the target of the suspension
+   * @param what the user, OAuth client, family or tenant that the suspension applies to
    */
   record Resumed(Suspendable what) implements RevocationChange {}
 

@@ -15,7 +15,7 @@ import java.util.concurrent.ThreadLocalRandom;
  * out, the feed resumes at another node, and retries indefinitely.
  */
 final class RevocationFeed implements AutoCloseable {
-  /** The cursor that starts with the next revocation. */
+  /** The cursor for a feed that skips existing revocations, and delivers only future ones. */
   static final String NOW = "";
 
   /** The cursor that starts with a snapshot of all revocations in force. */
@@ -144,7 +144,8 @@ final class RevocationFeed implements AutoCloseable {
         return new Update(List.of(), data.number("position"), cursorTime(), false, heartbeat);
       }
       case "problem" -> {
-        // Fail over from an overloaded node. After a rejection, retry only with new credentials.
+        // After status 429 or 5xx, try another node. Any other status is a rejection, which is
+        // final unless the credential files have changed.
         long status = data.number("status");
         if (status < 500 && status != 429 && !nodes.transport.renewCredentials()) {
           disconnect();
@@ -157,7 +158,8 @@ final class RevocationFeed implements AutoCloseable {
       }
       case "end" -> failOver(data.text("detail"));
       case "started", "compacted" -> {
-        // "started" carries only a cursor, and "compacted" is followed by a snapshot.
+        // These events need no action. "started" only carries a cursor, and "compacted" only
+        // announces the snapshot that follows.
       }
       default -> {
         // An unknown event may be a revocation, so the cursor must not advance past it.
@@ -170,7 +172,8 @@ final class RevocationFeed implements AutoCloseable {
 
   private Update finishSnapshot(long position) {
     if (snapshot.isEmpty()) {
-      // An empty snapshot also replaces all earlier notices.
+      // Deliver one notice without changes, so that the consumer discards its earlier revocations
+      // even though the snapshot is empty.
       JsonObject at = new JsonObject().put("position", position).put("atUnixMs", cursorTime());
       snapshot.add(new JsonObject().put("at", at));
     }

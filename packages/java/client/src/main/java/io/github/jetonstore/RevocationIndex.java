@@ -29,7 +29,8 @@ final class RevocationIndex {
   private volatile boolean isComplete = true;
 
   /**
-   * One revocation. A resumption is also kept, so that an older event can't restore the suspension.
+   * A revocation, a suspension, or the lifting of a suspension. A lifting is stored so that an
+   * older event can't bring the suspension back.
    *
    * @param until the time by which all affected tokens have expired, if there is one
    */
@@ -50,7 +51,10 @@ final class RevocationIndex {
     }
   }
 
-  /** Returns false if an unrecognized change was received, which may have revoked any token. */
+  /**
+   * Returns whether this library has understood every change that it received. A change of an
+   * unknown kind may have revoked any token.
+   */
   boolean isComplete() {
     return isComplete;
   }
@@ -82,8 +86,9 @@ final class RevocationIndex {
 
   private void put(
       RevocationNotice notice, RevocationChange change, RevocationCause cause, Object... key) {
-    // Keep a suspension until it is lifted. A family's suspension can be dropped when its notice
-    // expires: the family issues no new tokens, and its earlier access tokens have expired by then.
+    // A suspension normally stays in this index until it is lifted. Only a family's suspension is
+    // dropped at the notice's expiry: a suspended family gets no new access tokens, and its earlier
+    // access tokens have expired by then.
     boolean neverExpires =
         change instanceof Suspended match && !(match.what() instanceof Suspendable.OneFamily);
     Optional<Instant> until = neverExpires ? Optional.empty() : notice.until();
@@ -137,7 +142,8 @@ final class RevocationIndex {
   private Optional<Revocation> earliestCutoff(AccessClaims claims, Predicate<Revocation> applies) {
     List<Revocation> cutoffs = new ArrayList<>();
     find("reauthentication", claims.subject()).ifPresent(cutoffs::add);
-    // A matching cutoff has either the claim's value or an empty wildcard in each field.
+    // Each field of a matching cutoff either equals the token's claim or is empty, which matches
+    // any value. Look up every such combination.
     for (String subject : List.of("", claims.subject())) {
       for (String client : List.of("", claims.client())) {
         for (String device : List.of("", claims.device())) {

@@ -31,7 +31,7 @@ public record RevocationNotice(
     NONE,
     /** The first notice of a snapshot. */
     FIRST,
-    /** A subsequent notice of a snapshot. */
+    /** The notice is part of a snapshot, but is not the snapshot's first notice. */
     MORE
   }
 

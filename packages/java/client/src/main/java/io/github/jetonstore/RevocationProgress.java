@@ -8,7 +8,8 @@ import java.time.Instant;
  * finishes.
  *
  * @param at the time of the revocation
- * @param reason a description that later refusals include, or empty
+ * @param reason your explanation, which the cluster returns when it later refuses an affected token
+ *     or session. May be empty
  * @param sweeping whether the sweep is still marking the revoked items
  */
 public record RevocationProgress(Instant at, String reason, boolean sweeping) {

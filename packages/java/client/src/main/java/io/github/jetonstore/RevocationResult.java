@@ -4,9 +4,11 @@ import io.github.jetonstore.json.JsonObject;
 
 /** The outcome of a revocation. */
 public enum RevocationResult {
-  /** The target is revoked as of the answer's position. */
+  /**
+   * This call has revoked the token, family or session, with effect from {@link Answer#position}.
+   */
   REVOKED,
-  /** The target was already revoked. */
+  /** The token, family or session had already been revoked before this call. */
   ALREADY,
   /** There was nothing to revoke, which is a success, too (RFC 7009). */
   UNKNOWN,

@@ -18,8 +18,8 @@ public final class RevocationView implements AutoCloseable {
   private static final int PENDING_POLLS_MAX = 32;
 
   /**
-   * The age that a healthy view can reach when no revocations occur, because heartbeats arrive only
-   * once a second.
+   * How stale a healthy view can become while no revocations occur. The view then receives only
+   * heartbeats, which arrive once a second.
    */
   private static final long IDLE_AGE_MS = 2_000;
 
@@ -69,7 +69,8 @@ public final class RevocationView implements AutoCloseable {
     if (!claims.id().isEmpty() && claims.client().isEmpty()) {
       throw new IllegalArgumentException("the claims have a jti: give its client, too");
     }
-    // Read the age before the index, so that the index is at least that fresh.
+    // Read the view's staleness first, and its revocations afterwards. The revocations are then at
+    // least as fresh as the staleness indicates.
     Optional<Duration> age = staleness();
     RevocationIndex currentIndex = index;
     Access access = currentIndex.check(claims);
@@ -80,8 +81,8 @@ public final class RevocationView implements AutoCloseable {
     if (!isFresh(currentIndex, age)) {
       return new Access.Stale(staleness());
     }
-    // Read the heartbeat after the index. If the token's revocation was just pruned from the index,
-    // this heartbeat then reports the token as too old to check.
+    // Check the token's age only after looking up its revocations. If its revocation has just been
+    // dropped as expired, the current heartbeat then shows that the token is too old to check.
     if (heartbeat.isTokenTooOldToCheck(claims)) {
       Log.warnOnce(
           "horizon",
@@ -191,11 +192,13 @@ public final class RevocationView implements AutoCloseable {
       for (var update = newFeed.next(); update != null && !closed; update = newFeed.next()) {
         apply(update);
 
-        // Prune only by a heartbeat's time, which the cluster has confirmed. A revocation's time
-        // may come from a clock that jumped ahead.
+        // Remove expired revocations only on a heartbeat, because the cluster has confirmed a
+        // heartbeat's time. The time in a revocation notice may come from a clock that jumped
+        // ahead.
         if (update.notices().isEmpty() && MonotonicClock.now() > pruneAt) {
           if (!index.isComplete()) {
-            // Fetch a new snapshot, because the unrecognized change may have expired.
+            // The view has received a kind of change that this library doesn't know, so it can't
+            // accept any token. Fetch a new snapshot, because that change may have expired by now.
             break;
           }
           pruneAt = MonotonicClock.now() + PRUNE_INTERVAL_MS;
@@ -220,8 +223,8 @@ public final class RevocationView implements AutoCloseable {
       // cluster, and the new feed might never reach them.
       pendingPolls.clear();
 
-      // Treat the view as stale until the next heartbeat, which reports how old a token the new
-      // snapshot can check.
+      // Treat the view as stale until the next heartbeat. Only a heartbeat reports how far back in
+      // time the new snapshot's revocations reach.
       completeAt = Long.MIN_VALUE;
       confirmedAt = -1;
     }

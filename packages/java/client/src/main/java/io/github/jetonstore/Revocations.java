@@ -15,8 +15,8 @@ public final class Revocations {
 
   /**
    * {@return a request that revokes all of the tenant's data, including the records that {@link
-   * Tenant#logOutAllUsers} keeps} It is not a method of {@link RevokeWhere}, where it could discard
-   * a chain of criteria by mistake.
+   * Tenant#logOutAllUsers} keeps} This method is deliberately outside {@link RevokeWhere}. There,
+   * it could be called by mistake at the end of a builder chain, and would discard the criteria.
    */
   public static RevokeWhere wholeTenant() {
     return new RevokeWhere().with("wholeTenant", true);
@@ -86,7 +86,8 @@ public final class Revocations {
    * Revokes everything derived from a user's earlier logins, so that the user must log in again.
    *
    * @param subject the user's id ({@code sub})
-   * @param reason a description that later refusals include, or empty
+   * @param reason your explanation, which the cluster returns when it later refuses an affected
+   *     token or session. May be empty
    * @return {@link Done#DONE}, or a refusal with {@code TENANT_UNKNOWN}, {@code NAME_REUSED} or
    *     {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
@@ -99,8 +100,9 @@ public final class Revocations {
   /**
    * Blocks a user, client, family or tenant until {@link #resume} is called.
    *
-   * @param what the target of the suspension
-   * @param reason a description that later refusals include, or empty
+   * @param what the user, OAuth client, family or tenant that the suspension applies to
+   * @param reason your explanation, which the cluster returns when it later refuses an affected
+   *     token or session. May be empty
    * @return true if the target was already suspended, or a refusal with {@code NOT_FOUND}, {@code
    *     REVOKED} or {@code EXPIRED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
@@ -114,7 +116,7 @@ public final class Revocations {
   /**
    * Lifts a suspension.
    *
-   * @param what the target of the suspension
+   * @param what the user, OAuth client, family or tenant that the suspension applies to
    * @return true if the target was not suspended, or a refusal with {@code NOT_FOUND}, {@code
    *     REVOKED} or {@code EXPIRED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out

@@ -16,8 +16,8 @@ public final class RevokeWhere extends Request<RevokeWhere> {
   /**
    * {@return a request that revokes all of the tenant's data}
    *
-   * @deprecated At the end of a chain, it discards the criteria. Use {@link
-   *     Revocations#wholeTenant}.
+   * @deprecated If called at the end of a builder chain, this static method discards all criteria
+   *     set before. Use {@link Revocations#wholeTenant}.
    */
   @Deprecated
   public static RevokeWhere wholeTenant() {
@@ -157,7 +157,8 @@ public final class RevokeWhere extends Request<RevokeWhere> {
   /**
    * Records the reason for the revocation.
    *
-   * @param reason a description that later refusals include, or empty
+   * @param reason your explanation, which the cluster returns when it later refuses an affected
+   *     token or session. May be empty
    * @return this object, for chaining
    */
   public RevokeWhere reason(String reason) {
@@ -181,7 +182,10 @@ public final class RevokeWhere extends Request<RevokeWhere> {
     }
   }
 
-  /** Returns a copy of the request, checked for the mistakes that would leave tokens active. */
+  /**
+   * Returns a copy of the request. First checks it for mistakes that would leave tokens active,
+   * such as two different values for one criterion.
+   */
   JsonObject checked(Scope scope) {
     if (validationError != null) {
       scope.throwIfStrict(validationError, new IllegalArgumentException(validationError));

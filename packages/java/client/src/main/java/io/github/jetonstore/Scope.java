@@ -8,7 +8,8 @@ import java.util.function.Function;
 import java.util.function.LongFunction;
 
 /**
- * The tenant and the options of a call. All responses pass through this class.
+ * The tenant and the options with which calls are made. This class also sends the calls, and
+ * processes all their responses.
  *
  * @param requestId the id of every write, or null for a random id per write
  * @param consistency the staleness bounds of reads, or null for linearizable reads
@@ -68,7 +69,10 @@ record Scope(
     return Step.answer(read(method, request, Duration.ZERO), value);
   }
 
-  /** Sends a read that the node may block for up to {@code wait}. */
+  /**
+   * Sends a read whose response the node may delay for up to {@code wait}, until the awaited event
+   * occurs.
+   */
   JsonObject read(String method, JsonObject request, Duration wait) {
     // A request can carry a minimum position or a maximum age, but not both. If both are set, send
     // a linearizable read, which satisfies both.
@@ -89,7 +93,10 @@ record Scope(
     return Step.answer(change(method, request, Duration.ZERO), value);
   }
 
-  /** Sends a write that the node may block for up to {@code wait}. */
+  /**
+   * Sends a write whose response the node may delay for up to {@code wait}, for example until a
+   * lock is free.
+   */
   JsonObject change(String method, JsonObject request, Duration wait) {
     JsonObject name =
         new JsonObject().put("id", requestId == null ? RandomBytes.generate(ID_BYTES) : requestId);

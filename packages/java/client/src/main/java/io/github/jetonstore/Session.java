@@ -15,9 +15,9 @@ import java.util.Optional;
  * @param payload the application's data, which listings omit
  * @param version the version as it was read, for conditional updates
  * @param clients how many clients it has
- * @param createdPosition the position of the creation
+ * @param createdPosition the cluster's position at which it was created
  * @param createdAt when it was created
- * @param authenticatedAt the position after which revocations apply
+ * @param authenticatedAt the origin position: only revocations after it have an effect
  * @param touchedAt the time of the last touch, or of the creation if there was none
  * @param expiresAt the absolute expiry time
  * @param idleExpiresAt the expiry time if there is no further activity

@@ -67,7 +67,8 @@ public final class Sessions {
    * Ends a session and everything that is bound to it, on every node.
    *
    * @param session the session's id ({@code sid})
-   * @param reason a description that later refusals include, or empty
+   * @param reason your explanation, which the cluster returns when it later refuses an affected
+   *     token or session. May be empty
    * @return the result with the clients to notify, or a refusal with {@code TENANT_UNKNOWN}, {@code
    *     NAME_REUSED} or {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out

@@ -141,7 +141,8 @@ public final class Step<T> {
    * {@return a step that revokes a family, like {@link Families#revoke}}
    *
    * @param familyId the family's id, as 32 hexadecimal digits
-   * @param reason a description that later refusals include, or empty
+   * @param reason your explanation, which the cluster returns when it later refuses an affected
+   *     token or session. May be empty
    */
   public static Step<RevocationResult> revokeFamily(String familyId, String reason) {
     JsonObject request = new JsonObject().putHex("familyId", familyId).put("reason", reason);
@@ -219,7 +220,7 @@ public final class Step<T> {
   /**
    * {@return a step that refuses a replayed proof, like {@link Records#seenOnce}}
    *
-   * @param id the kind of proof, and its id ({@code jti})
+   * @param id the record kind under which such proofs are stored, and the proof's id ({@code jti})
    * @param issuer the proof's issuer ({@code iss})
    * @param expiresAt the absolute expiry time
    */
@@ -232,7 +233,7 @@ public final class Step<T> {
    * {@return a step that refuses a replayed proof with a known time of issue} All nodes must run
    * release 0.4.0 or later.
    *
-   * @param id the kind of proof, and its id ({@code jti})
+   * @param id the record kind under which such proofs are stored, and the proof's id ({@code jti})
    * @param issuer the proof's issuer ({@code iss})
    * @param expiresAt the absolute expiry time
    * @param issuedAt the time of issue ({@code iat})
@@ -269,7 +270,8 @@ public final class Step<T> {
    * {@return a step that ends a session, like {@link Sessions#end}}
    *
    * @param session the session's id ({@code sid})
-   * @param reason a description that later refusals include, or empty
+   * @param reason your explanation, which the cluster returns when it later refuses an affected
+   *     token or session. May be empty
    */
   public static Step<SessionEnd> endSession(String session, String reason) {
     JsonObject request = new JsonObject().put("session", session).put("reason", reason);
@@ -377,7 +379,8 @@ public final class Step<T> {
     byte[] successorSecret =
         seal.open(replay.bytes("seal"))
             .orElseThrow(() -> JetonException.unreadable(UNREADABLE_SUCCESSOR));
-    // If the secret is ours, an earlier attempt of this call performed the rotation.
+    // The cluster reports a replay. If the stored successor has the secret that this call
+    // generated, an earlier attempt of this same call rotated the token, so report ROTATED.
     return new Rotation.Next<>(
         Arrays.equals(successorSecret, secret) ? Rotation.How.ROTATED : Rotation.How.REPLAYED,
         decodeIssuedToken(replay, "token", issued -> next.apply(successorSecret, issued)));

@@ -9,11 +9,12 @@ import java.util.Optional;
  * A record that was read from the cluster.
  *
  * @param key its kind and key
- * @param value the value, which consumption erases without {@link Consumption#keepValue}
+ * @param value the value. Consuming the record erases it, unless {@link Consumption#keepValue} was
+ *     set
  * @param version the version as it was read, for conditional updates
- * @param createdPosition the position of the creation
+ * @param createdPosition the cluster's position at which it was created
  * @param createdAt when it was created
- * @param originPosition the position after which revocations apply
+ * @param originPosition the origin position: only revocations after it have an effect
  * @param expiresAt when it expires, or empty if it has no expiry
  * @param expired whether it has expired. Only kinds that keep expired records return them
  * @param consumedAt when it was consumed, or empty if it was not

@@ -1,6 +1,6 @@
 package io.github.jetonstore;
 
-/** The target of a suspension. */
+/** What a suspension blocks: a user, an OAuth client, a family or the whole tenant. */
 public sealed interface Suspendable {
   /**
    * Everything that belongs to a user.

@@ -48,7 +48,8 @@ public final class Tenant {
    * Logs a user out everywhere, and records the reason.
    *
    * @param subject the user's id ({@code sub})
-   * @param reason a description that later refusals include, or empty
+   * @param reason your explanation, which the cluster returns when it later refuses an affected
+   *     token or session. May be empty
    * @return the position of the revocation
    * @throws IllegalArgumentException if the subject is null or empty
    * @throws JetonException if the cluster doesn't confirm the logout
@@ -64,7 +65,8 @@ public final class Tenant {
    * Ends every login of the tenant. Other records remain, such as registered clients, consents,
    * lockouts and used proofs.
    *
-   * @param reason a description that later refusals include, or empty
+   * @param reason your explanation, which the cluster returns when it later refuses an affected
+   *     token or session. May be empty
    * @return the position of the revocation
    * @throws JetonException if the cluster doesn't confirm the logout, or a node is older than
    *     release 0.4.0
@@ -162,7 +164,10 @@ public final class Tenant {
     return new AccessTokens(scope);
   }
 
-  /** {@return the operations for locks and single flight} */
+  /**
+   * {@return the operations on distributed locks, including computations whose result concurrent
+   * callers share}
+   */
   public Locks locks() {
     return new Locks(scope.withoutCallOptions());
   }

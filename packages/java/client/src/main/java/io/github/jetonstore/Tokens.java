@@ -135,7 +135,8 @@ public final class Tokens {
   }
 
   /**
-   * Confirms that the client has received a token: its predecessor soon loses its grace.
+   * Confirms that the OAuth client has received this refresh token. The grace period of the
+   * previous, spent token then ends soon.
    *
    * @param token the refresh token that the client presented
    * @return {@link Done#DONE}, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a

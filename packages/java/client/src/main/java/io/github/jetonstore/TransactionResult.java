@@ -21,7 +21,10 @@ public sealed interface TransactionResult {
    */
   Performed orElseThrow();
 
-  /** All steps of the branch took effect. */
+  /**
+   * The transaction succeeded: all steps of the chosen branch, {@code then} or {@code otherwise},
+   * took effect.
+   */
   final class Performed implements TransactionResult {
     private final Map<Step<?>, Object> values;
     private final OptionalInt unmet;
@@ -71,7 +74,7 @@ public sealed interface TransactionResult {
    * @param refusal the reason. {@code SPENT} means that another caller has received a newer token
    * @param step the refused step, or null if the whole transaction was refused
    * @param unmet the index of the first failed condition, if any
-   * @param position the position of the decision
+   * @param position the cluster's position at which it accepted or refused the call
    */
   record Stopped(Refusal refusal, Step<?> step, OptionalInt unmet, long position)
       implements TransactionResult {

@@ -33,7 +33,7 @@ final class Transport {
   /** Extra time after the deadline, in which the node's own timeout response can arrive. */
   private static final long RESPONSE_MARGIN_MS = 50;
 
-  /** The default limit of nodes on the size of a request. */
+  /** The largest request that a node accepts with its default settings. */
   private static final int REQUEST_BYTES_MAX = 4 << 20;
 
   final Credentials credentials;
@@ -58,7 +58,7 @@ final class Transport {
     /** The failure reason for an attempt that received no response. */
     static final String UNREACHABLE = "UNREACHABLE";
 
-    /** Represents a missing response as status 503. */
+    /** Creates a reply with status 503 for an attempt that received no response from the node. */
     static Reply unreachable(String detail, boolean mayHaveArrived) {
       JsonObject problem = new JsonObject().put("reason", UNREACHABLE).put("detail", detail);
       return new Reply(503, problem.put("notExecuted", !mayHaveArrived));
@@ -69,7 +69,8 @@ final class Transport {
   Reply post(URI node, String path, byte[] body, long ms) throws InterruptedException {
     HttpRequest.Builder request = postRequest(body, ms);
     ByteArrayInputStream unsent = new ByteArrayInputStream(body);
-    // Stream an oversized body, so that the unread bytes show whether the node aborted the upload.
+    // A node may abort the upload of an oversized body. Send such a body from a stream, because
+    // bytes left in the stream then prove that the request was not sent completely.
     if (body.length > REQUEST_BYTES_MAX) {
       request.POST(
           BodyPublishers.fromPublisher(BodyPublishers.ofInputStream(() -> unsent), body.length));

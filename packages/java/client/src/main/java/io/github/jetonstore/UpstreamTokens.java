@@ -47,7 +47,8 @@ public record UpstreamTokens(
   }
 
   /**
-   * {@return an access token alone} After such a refresh, the vault keeps its stored refresh token.
+   * {@return tokens that consist only of an access token} If a refresh callback returns such
+   * tokens, the vault keeps the refresh token that it has stored.
    *
    * @param accessToken the access token
    * @param expiresAt the access token's expiry, or null if unknown

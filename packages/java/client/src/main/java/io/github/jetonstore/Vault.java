@@ -41,7 +41,10 @@ public final class Vault {
   /** How long a token is cached. Another process may replace it in the meantime. */
   private static final long CACHE_TTL_MS = 60_000;
 
-  /** The timeout for revalidating a cached token, after which the cached token is used again. */
+  /**
+   * The timeout for checking with the cluster whether a cached token is still current. If the check
+   * times out, the vault keeps using the cached token.
+   */
   private static final Duration REVALIDATE_TIMEOUT = Duration.ofSeconds(1);
 
   /** A refresh counts as failed after this time, and another caller may try. */
@@ -50,11 +53,15 @@ public final class Vault {
   /** How long a failed refresh is reported to other callers before one of them retries. */
   private static final Duration FLIGHT_RESULT_TTL = Duration.ofSeconds(2);
 
-  /** The timeout for saving new tokens, including retries. It is longer than any failover. */
+  /**
+   * The timeout for saving new tokens, including retries. It is long enough for the cluster to
+   * elect a new leader in the meantime.
+   */
   private static final Duration SAVE_TIMEOUT = Duration.ofSeconds(60);
 
   /**
-   * The lifetime of an entry with roots after its last refresh, which is the maximum for records.
+   * How long a vault entry that is bound to a user or another root is kept after its last refresh.
+   * This is the longest lifetime that the cluster allows for a record.
    */
   private static final Duration ROOTED_ENTRY_LIFETIME = Duration.ofDays(400);
 
@@ -141,8 +148,9 @@ public final class Vault {
       }
 
       Supplier<VaultEntry> flight = () -> refreshOrWait(name, refresh, refusedAccessToken, entry);
-      // Callers with the same id share one refresh. The id includes the fence, so that a caller
-      // that found the entry revoked doesn't join a refresh from before the revocation.
+      // Callers that compute the same id share one refresh. The id includes the fencing token of
+      // the entry that the caller read. So a caller that found the entry revoked doesn't join a
+      // refresh that began before the revocation.
       String id = key.digest().hex() + entry.fence() + " " + refusedAccessToken;
       Supplier<CompletableFuture<VaultEntry>> start =
           () -> CompletableFuture.supplyAsync(flight, scope.caller()::run);
@@ -153,8 +161,9 @@ public final class Vault {
       VaultEntry update =
           pendingRefresh.get(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS);
 
-      // If this caller found no entry, the entry may have been revoked after the shared refresh
-      // stored it. Read it again to find out.
+      // This caller may have found no entry because the entry was revoked just after the shared
+      // refresh stored it. In that case the refreshed tokens must not be used, so read the entry
+      // again to check that it still exists.
       boolean mayBeOld = entry.fence() == 0 && !update.roots().equals(Roots.NONE);
       boolean isOld = mayBeOld && load(key, scope).fence() != update.fence();
       return isOld ? get(name, refresh, refusedAccessToken) : update.tokens();
@@ -225,9 +234,11 @@ public final class Vault {
   }
 
   /**
-   * Atomically deletes the entry's record for the primary secret and for each other secret, and
-   * runs the steps in {@code put}. The record is deleted rather than overwritten, because it would
-   * otherwise keep its origin position, and earlier revocations would apply to the new tokens.
+   * Deletes a vault entry and runs the steps in {@code put}, in one transaction. The entry's record
+   * key depends on the vault secret, so one record is deleted for each configured secret.
+   *
+   * <p>Overwriting the record would not suffice: it would keep its origin position, so earlier
+   * revocations would apply to the new tokens.
    */
   private void replace(String name, Step<?>... put) {
     Transaction transaction = new Transaction().then(Step.deleteRecord(key(name))).then(put);
@@ -290,7 +301,10 @@ public final class Vault {
     return entry;
   }
 
-  /** Refreshes an entry, or waits for the caller that does. */
+  /**
+   * Refreshes an entry's tokens. If another caller is already refreshing them, waits for that
+   * caller's result instead.
+   */
   private VaultEntry refreshOrWait(
       String name, Refresh refresh, String refusedAccessToken, VaultEntry old) {
     Locks locks = new Locks(scope.withTimeout(REFRESH_TIMEOUT.plus(scope.timeout())));
@@ -307,8 +321,8 @@ public final class Vault {
                 lease -> refreshUnderLock(name, refresh, refusedAccessToken, lease, completion));
       } catch (JetonException e) {
         if (e.reason().equals("LEASE_LOST")) {
-          // Retry under a new lease. The retry uses any tokens that this attempt obtained, even
-          // unsaved ones.
+          // Acquire the lock again and retry. If this attempt has already obtained new tokens, the
+          // retry uses them, even if they are not saved yet.
           continue;
         }
 
@@ -318,9 +332,11 @@ public final class Vault {
       }
 
       VaultEntry.throwIfFailed(result.content());
-      // Read the entry again, because one of its roots may have been revoked since.
+      // Read the entry from the cluster, because its user or another of its roots may have been
+      // revoked since the refresh.
       VaultEntry entry = load(key(name), scope);
-      // Accept freshly refreshed tokens even if they expire soon.
+      // Equal fences mean that the tokens come from the refresh that has just finished. Accept such
+      // tokens even if they expire soon.
       if (entry.fence() == result.fence() || entry.isUsable(refusedAccessToken)) {
         return entry;
       }
@@ -358,8 +374,8 @@ public final class Vault {
     } catch (RuntimeException | InterruptedException | TimeoutException e) {
       return VaultEntry.failed(e);
     } finally {
-      // If the lease was lost, throw LEASE_LOST instead of returning a result to publish.
-      // refreshOrWait then acquires the lock again and retries.
+      // If the lock's lease was lost, throw LEASE_LOST instead of sharing a result with the waiting
+      // callers. The method refreshOrWait then acquires the lock again and retries.
       lease.check();
     }
   }
@@ -419,8 +435,8 @@ public final class Vault {
   private Optional<VaultEntry> save(RecordKey key, UnsavedEntry update, Duration timeout) {
     unsaved.put(entryId(key), update);
     NewRecord record = record(key, update.entry());
-    // Also compare the creation position: a recreated record, perhaps of another account, reuses
-    // version numbers.
+    // Replace the record only if both its version and its creation position are unchanged. A record
+    // that was deleted and recreated, perhaps for another account, can have the same version again.
     update
         .old()
         .ifPresentOrElse(
@@ -438,7 +454,10 @@ public final class Vault {
     return Optional.of(update.entry());
   }
 
-  /** Reads the record after saving any unsaved tokens, which supersede the stored refresh token. */
+  /**
+   * Reads an entry's record. If this process holds newer tokens that it has failed to save, saves
+   * them first, because the stored refresh token is then out of date.
+   */
   private Optional<StoredRecord> readNewest(RecordKey key) {
     Optional.ofNullable(unsaved.get(entryId(key)))
         .ifPresent(update -> save(key, update, SAVE_TIMEOUT));
@@ -488,7 +507,7 @@ public final class Vault {
         task.run();
       }
     } catch (JetonException e) {
-      // Ignore the failure, because markers are used only for a warning.
+      // Ignore the failure. The marker records only serve to warn about a wrong vault secret.
     }
   }
 
@@ -526,8 +545,9 @@ public final class Vault {
   }
 
   /**
-   * Caches an entry. An entry with roots is cached as missing, so that every call reads it from the
-   * cluster and sees a revocation immediately.
+   * Caches a vault entry, unless it can be revoked through one of its roots. For such an entry only
+   * a placeholder is cached, so that every call reads from the cluster and sees a revocation
+   * immediately.
    */
   private void putInCache(RecordKey key, VaultEntry entry, long at) {
     if (cache.size() >= CACHE_ENTRIES_MAX) {
@@ -536,8 +556,9 @@ public final class Vault {
     CachedEntry candidate =
         new CachedEntry(entry.roots().equals(Roots.NONE) ? entry : VaultEntry.NONE, at);
 
-    // A slow read must not overwrite the cached result of a later put or delete. If the order is
-    // unclear, the next call reads from the cluster again.
+    // A slow read must not overwrite what a later put or delete has cached. So if the new entry is
+    // not newer than the cached entry, invalidate the cache, and let the next call read from the
+    // cluster.
     cache.merge(
         key,
         candidate,

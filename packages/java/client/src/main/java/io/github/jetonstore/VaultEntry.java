@@ -47,7 +47,10 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     }
   }
 
-  /** Encodes a failure for other callers. It omits the message, which may contain a token. */
+  /**
+   * Encodes a failed refresh for the callers that wait for its result. Leaves out the exception's
+   * message, which may contain a token.
+   */
   static byte[] failed(Throwable error) {
     return new JsonObject().put("failed", error.getClass().getSimpleName()).write();
   }
@@ -77,9 +80,9 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     Optional<String> refreshToken = issued.refreshToken().or(tokens::refreshToken);
     if (issued.accessToken().isEmpty()) {
       issued.refreshToken().orElseThrow(() -> new IllegalStateException("the response is empty"));
-      // The response has only a refresh token, so store that token, but treat the refresh as
-      // failed. Keep the old fence: other callers accept only results newer than the entry's fence,
-      // and must receive this failure.
+      // The upstream server sent a refresh token but no access token. Store the refresh token, but
+      // treat the refresh as failed. Keep the entry's old fence: waiting callers ignore results
+      // that are not newer than that fence, so they would otherwise miss the failure.
       Optional<Instant> expired = Optional.of(Instant.EPOCH);
       var spent = new UpstreamTokens(tokens.accessToken(), expired, refreshToken, tokens.rest());
       return new VaultEntry(spent, fence, roots);

@@ -14,8 +14,9 @@ public final class When {
   }
 
   /**
-   * {@return the condition that a record exists with the given version} A recreated record restarts
-   * at version 1, and can also match. To exclude it, use {@link RecordChange#ifCreated} in a step.
+   * {@return the condition that a record exists with the given version} A record that was deleted
+   * and recreated counts its versions from 1 again, so it can also satisfy the condition. To rule
+   * that out, use {@link RecordChange#ifCreated} in a step.
    *
    * @param key the record's kind and key
    * @param version the version as it was read, for conditional updates

@@ -51,7 +51,7 @@ class CallerTest {
   }
 
   @Test
-  void followsLeaderHintOfUnavailableNode() throws Exception {
+  void clientSwitchesToTheLeaderThatAnUnavailableNodeReports() throws Exception {
     try (FakeNode leader = new FakeNode(request -> DONE);
         FakeNode follower =
             new FakeNode(
@@ -90,7 +90,7 @@ class CallerTest {
   }
 
   @Test
-  void aResponseWithoutItsOutcomeIsMalformed() throws Exception {
+  void responseWithoutTheExpectedResultFieldFailsAsMalformed() throws Exception {
     OpaqueToken token = OpaqueToken.random();
     Reply adopted = new Reply(200, "{\"position\":\"7\",\"adopted\":{}}");
     Reply foreign = new Reply(200, "{\"status\":\"ok\"}");
@@ -343,7 +343,7 @@ class CallerTest {
   }
 
   @Test
-  void resultIsPublishedDespiteLeaseLossAndInterrupt() throws Exception {
+  void singleFlightPublishesItsResultEvenIfLeaseIsLostAndThreadIsInterrupted() throws Exception {
     Flight.Work<RuntimeException> work =
         lease -> {
           lease.end();

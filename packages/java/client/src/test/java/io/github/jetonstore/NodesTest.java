@@ -27,7 +27,7 @@ class NodesTest {
   private static final URI C = URI.create("http://c:1");
 
   @Test
-  void prefersNearLeaderThenCurrentNodeThenNearestNode() {
+  void clientPrefersLeaderThenCurrentNodeUnlessAnotherNodeIsClearlyFaster() {
     Latencies latencies = new Latencies();
     assertEquals(C, latencies.choose(B, C), "no node has a distance");
     latencies.set(A, 1_000_000);
@@ -40,7 +40,7 @@ class NodesTest {
   }
 
   @Test
-  void keepsCurrentNodeUntilItIsMeasured() {
+  void clientKeepsItsCurrentNodeUntilThatNodesLatencyIsMeasured() {
     Latencies latencies = new Latencies();
     assertTrue(latencies.begin(A) && latencies.begin(B));
     assertFalse(latencies.begin(A), "it is under way");
@@ -51,7 +51,7 @@ class NodesTest {
   }
 
   @Test
-  void failoverDiscardsPendingMeasurement() {
+  void latencyMeasurementIsIgnoredIfTheNodeFailedWhileItWasMeasured() {
     Latencies latencies = new Latencies();
     latencies.begin(A);
     latencies.set(A, Latencies.NONE);

@@ -55,7 +55,7 @@ class OperationsTest {
   }
 
   @Test
-  void takeRefusesConsumedAndExpiredRecords() throws Exception {
+  void takingARecordIsRefusedIfItWasConsumedOrHasExpired() throws Exception {
     Records records = tenant.records();
     RecordKey used = RecordKey.of("kept", "used");
     records.put(new NewRecord(used).value("v")).orElseThrow();
@@ -77,7 +77,7 @@ class OperationsTest {
   }
 
   @Test
-  void conflictingArgumentsAreErrors() {
+  void incompatibleOptionsOfARefreshOrARecordWriteThrow() {
     RefreshToken token = tenant.tokens().issue(new NewFamily("ada", "web")).orElseThrow().token();
     RefreshContext adopting = new RefreshContext("web").adopt();
     assertThrows(
@@ -88,7 +88,7 @@ class OperationsTest {
   }
 
   @Test
-  void aTokenIsExchangedOnceForAllCallers() {
+  void concurrentRefreshesRotateATokenOnceAndReturnTheSameSuccessor() {
     long position = tenant.position();
     IssuedToken<RefreshToken> login =
         tenant
@@ -146,7 +146,7 @@ class OperationsTest {
   }
 
   @Test
-  void aSpentTokenAfterItsGraceEndsTheFamily() {
+  void presentingASpentTokenAfterItsGracePeriodRevokesTheFamily() {
     NewFamily family = new NewFamily("bob", "web").grace(Duration.ZERO);
     RefreshToken first = tenant.tokens().issue(family).orElseThrow().token();
     RefreshToken second =
@@ -161,7 +161,7 @@ class OperationsTest {
   }
 
   @Test
-  void callersKeepTheirOwnOpaqueTokens() {
+  void repeatedRefreshOfOpaqueTokenKeepsCallersOwnSuccessorOnlyWithAdopt() {
     OpaqueToken first = OpaqueToken.random();
     tenant.tokens().issue(new NewFamily("carol", "web"), first).orElseThrow();
     OpaqueToken[] own = {OpaqueToken.random(), OpaqueToken.random(), OpaqueToken.random()};
@@ -276,7 +276,7 @@ class OperationsTest {
   }
 
   @Test
-  void revocationsReachViewsAndWatches() throws Exception {
+  void revocationIsDeliveredToBothARevocationViewAndAWatcher() throws Exception {
     IssuedToken<RefreshToken> login =
         tenant.tokens().issue(new NewFamily("grace", "web")).orElseThrow();
     AccessClaims claims = AccessClaims.of("grace", "web").withPosition(login.position());
@@ -324,7 +324,7 @@ class OperationsTest {
   }
 
   @Test
-  void watchClosedDuringSnapshotResumesWithoutGap() {
+  void watchThatIsClosedDuringASnapshotMissesNoRevocationWhenResumed() {
     List<Long> missing = new ArrayList<>();
     for (String subject : List.of("ivan", "judy")) {
       RevokeWhere where = new RevokeWhere().subject(subject);
@@ -354,7 +354,7 @@ class OperationsTest {
   }
 
   @Test
-  void transactionConditionRequiresLeaseToBeHeld() {
+  void transactionGuardedByALockWritesOnlyWhileTheLeaseIsHeld() {
     Locks locks = tenant.locks();
     try (Lease lease = locks.acquire("nightly").orElseThrow()) {
       assertEquals(Refusal.Code.HELD, refusalCode(locks.acquire("nightly")));
@@ -428,7 +428,7 @@ class OperationsTest {
   }
 
   @Test
-  void aMistakenCriterionFailsOnlyOnAStrictTenant() {
+  void conflictingOrImplausibleRevocationCriteriaThrowOnlyOnAStrictTenant() {
     Revocations strict = tenant.strict().revocations();
     for (RevokeWhere where :
         List.of(
@@ -446,7 +446,7 @@ class OperationsTest {
   }
 
   @Test
-  void anExpiryInTheWrongUnitStillRevokes() {
+  void accessTokenIsRevokedEvenIfItsExpiryIsGivenInSecondsInsteadOfMillis() {
     Instant early = Instant.ofEpochMilli(1_900_000_000);
     assertEquals(
         RevocationResult.REVOKED, tenant.access().revoke("early", "web", early).orElseThrow());

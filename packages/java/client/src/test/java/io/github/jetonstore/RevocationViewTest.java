@@ -57,7 +57,7 @@ class RevocationViewTest {
   }
 
   @Test
-  void anUnknownEventIsNotSkipped() throws Exception {
+  void viewStaysStaleAndReconnectsInsteadOfSkippingAnUnknownEvent() throws Exception {
     initialEvents = snapshot(1) + "event: later\nid: c.2.0\ndata: {}\n\n";
     repeatedEvents = heartbeatEvent(2);
     position.set(2);
@@ -81,7 +81,7 @@ class RevocationViewTest {
   }
 
   @Test
-  void reconnectsWhenStreamHasOnlyComments() throws Exception {
+  void viewReconnectsIfItsEventStreamSendsOnlyCommentLines() throws Exception {
     repeatedEvents = ": no majority\n\n";
     RevocationView view = client.tenant("acme").view();
     queries.take();
@@ -103,7 +103,7 @@ class RevocationViewTest {
   }
 
   @Test
-  void anotherClustersPositionDoesNotKeepAViewFresh() throws Exception {
+  void viewBecomesStaleWithoutHeartbeatsEvenIfAnotherClusterAnswersItsPolls() throws Exception {
     initialEvents = snapshot(40);
     repeatedEvents = heartbeatEvent(40);
     try (RevocationView view = client.tenant("acme").view()) {
@@ -121,7 +121,7 @@ class RevocationViewTest {
   }
 
   @Test
-  void shortMaxStalenessDoesNotWaitForNextHeartbeat() {
+  void viewWithShortMaxStalenessBecomesFreshWithoutASecondHeartbeat() {
     initialEvents = snapshot(1) + heartbeatEvent(1);
     repeatedEvents = ": silence\n\n";
     try (RevocationView view = client.tenant("acme").view(Duration.ofSeconds(1))) {
@@ -157,7 +157,7 @@ class RevocationViewTest {
   }
 
   @Test
-  void aViewDoesNotBecomeFreshDuringASweep() throws Exception {
+  void viewStaysStaleUntilTheClusterHasSentAllEventsOfARevocation() throws Exception {
     repeatedEvents = logout("bob", 2, 0) + heartbeatEvent(2).replace("}", ",\"incomplete\":true}");
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
       await(() -> isDenied(view, "bob"));
@@ -170,7 +170,7 @@ class RevocationViewTest {
   }
 
   @Test
-  void anIdleViewStaysFresh() throws Exception {
+  void viewStaysFreshWhileNoRevocationsOccur() throws Exception {
     pauseMs = 1_000;
     try (RevocationView view = client.tenant("acme").view()) {
       view.awaitFresh(WAIT_TIMEOUT);
@@ -189,7 +189,7 @@ class RevocationViewTest {
   }
 
   @Test
-  void revocationTimestampDoesNotTriggerPruning() throws Exception {
+  void viewDropsExpiredRevocationsOnlyWhenAHeartbeatConfirmsTheTime() throws Exception {
     long jumpedMs = Duration.ofDays(2).toMillis();
     initialEvents = snapshot(1) + logout("alice", 2, 0);
     repeatedEvents = logout("bob", 3, jumpedMs);

@@ -15,7 +15,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 
 class RevokeWhereTest {
   @Test
-  void missingCriterionIsRejected() {
+  void emptyOrNullCriterionOfARevocationOrSuspensionIsRejected() {
     RevokeWhere where = new RevokeWhere().client("web");
     assertThrows(IllegalArgumentException.class, () -> where.attributes(Map.of()));
     Map<String, String> unknownPlan = Collections.singletonMap("plan", null);

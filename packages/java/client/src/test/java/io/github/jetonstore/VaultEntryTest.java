@@ -10,13 +10,13 @@ import org.junit.jupiter.api.Test;
 
 class VaultEntryTest {
   @Test
-  void expiryOfZeroCountsAsExpired() {
+  void storedAccessTokenWithExpiryTimeZeroCountsAsExpired() {
     byte[] text = "{\"accessToken\":\"a\",\"expiresAt\":0,\"fence\":\"1\"}".getBytes();
     assertFalse(VaultEntry.read(text, Roots.NONE).isUsable(""));
   }
 
   @Test
-  void unserializableFieldDoesNotLoseRefreshToken() {
+  void refreshTokenIsStoredEvenIfAnotherResponseFieldCannotBeSerialized() {
     Map<String, Object> rest = Map.of("at", Instant.EPOCH, "ratio", Float.NaN, "scope", "all");
     var tokens = new UpstreamTokens("a", Optional.empty(), Optional.of("r"), rest);
     VaultEntry read = VaultEntry.read(new VaultEntry(tokens, 1, Roots.NONE).write(), Roots.NONE);

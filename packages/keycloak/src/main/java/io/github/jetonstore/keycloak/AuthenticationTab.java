@@ -30,7 +30,10 @@ final class AuthenticationTab implements AuthenticationSessionModel {
     this.document = document;
   }
 
-  /** Returns the tab's data, or its last state if it was removed. */
+  /**
+   * Returns the login data of this browser tab. If the tab was removed, returns the data that it
+   * had before.
+   */
   private TabData data() {
     return document.lastValue();
   }
@@ -109,8 +112,8 @@ final class AuthenticationTab implements AuthenticationSessionModel {
       return;
     }
 
-    // Don't read the cluster's position for a service account, which can then usually get its
-    // tokens without any call to the cluster.
+    // Reading the origin position needs a call to the cluster. Skip it for a service account, so
+    // that service accounts can usually get their tokens without any such call.
     boolean isPerson = user != null && user.getServiceAccountClientLink() == null;
     long origin = isPerson ? JetonProviderFactory.store(session).origin() : 0;
     change(

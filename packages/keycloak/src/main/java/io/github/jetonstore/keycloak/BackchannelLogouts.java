@@ -29,8 +29,8 @@ final class BackchannelLogouts {
   private static final String CLAIM_KIND = "keycloak:notified";
 
   /**
-   * How long a server's claim to send a family's logout is stored. Jeton lists an ended family for
-   * the same time.
+   * The lifetime of the record with which one Keycloak server reserves the sending of a family's
+   * back-channel logout. It equals the time for which Jeton still lists an ended family.
    */
   private static final long CLAIM_TTL_S = 24 * 60 * 60;
 

@@ -19,8 +19,9 @@ final class ClientSession implements AuthenticatedClientSessionModel {
   private UserSessionData.Client last = new UserSessionData.Client();
 
   /**
-   * Creates the model. Changes are stored in {@code login}. Keycloak sees {@code userSession} as
-   * the parent session, which may be a wrapper or belong to a different login.
+   * Creates a client session whose changes are stored in {@code login}. {@code userSession} is the
+   * parent session that is reported to Keycloak. That parent may be a wrapper around the session of
+   * {@code login}, or a different user session.
    */
   ClientSession(UserSessionModel userSession, Login login, ClientModel client) {
     this.userSession = userSession;
@@ -49,8 +50,9 @@ final class ClientSession implements AuthenticatedClientSessionModel {
 
   /** Starts the client session with the given data. */
   ClientSession begin(UserSessionData.Client content) {
-    // A new client session must not start so soon that it accepts the tokens of an ended one. For
-    // an offline session, Redemption.prepare has already waited, before the tokens were issued.
+    // Keycloak accepts tokens that are slightly older than their client session. So wait until the
+    // new session can't make the tokens of an ended session valid again. For an offline session,
+    // Redemption.prepare has already waited, before the tokens were issued.
     if (!document.lastValue().offline) {
       login.awaitSafeRestart();
     }

@@ -20,7 +20,10 @@ import org.keycloak.models.RealmModel;
  * can be applied again if another request writes the entity first.
  */
 final class Document<T extends Entity> {
-  /** Adds related writes to the transaction that stores the entity. */
+  /**
+   * A hook that adds further writes to the transaction that stores an entity, such as the writes to
+   * a login's Jeton session and families.
+   */
   interface Companion<T> {
     /**
      * Returns the transaction steps that store the entity and its related data. Steps beyond the
@@ -33,7 +36,10 @@ final class Document<T extends Entity> {
      */
     List<Step<?>> steps(T before, T after, Supplier<List<Step<?>>> record);
 
-    /** Called when the cluster refuses a step, which may belong to another document. */
+    /**
+     * Called when the cluster refuses a step of the transaction. A transaction can store several
+     * entities, so the step may not be one that this hook has added.
+     */
     void refused(Step<?> step);
   }
 
@@ -99,7 +105,10 @@ final class Document<T extends Entity> {
     return last;
   }
 
-  /** Returns the position after which revocations apply, or 0 if the entity is not stored yet. */
+  /**
+   * Returns the entity's origin position: only revocations after it end the entity. Returns 0 if
+   * the entity is not stored yet.
+   */
   long origin() {
     return stored == null ? 0 : stored.originPosition();
   }
@@ -138,7 +147,10 @@ final class Document<T extends Entity> {
         });
   }
 
-  /** Removes the entity if it matches. The predicate is evaluated again after a conflict. */
+  /**
+   * Removes the entity if it satisfies {@code matches}. After a write conflict, the predicate is
+   * evaluated again on the reloaded entity.
+   */
   void removeIf(Predicate<T> matches) {
     replace(existing -> existing == null || matches.test(existing) ? null : existing);
   }
@@ -162,12 +174,15 @@ final class Document<T extends Entity> {
     isWriteForced = true;
   }
 
-  /** Makes further changes fail, because they would not be stored. */
+  /** Makes the entity read-only: later changes throw, instead of silently not being stored. */
   void freeze() {
     isReadOnly = true;
   }
 
-  /** Discards the entity and its pending changes after a bulk deletion. */
+  /**
+   * Marks the entity as missing and drops its unsaved changes, because a bulk deletion has removed
+   * its record.
+   */
   void forget() {
     lastValue();
     changes.clear();
@@ -187,7 +202,7 @@ final class Document<T extends Entity> {
         || !changes.isEmpty() && !Arrays.equals(Json.write(before), Json.write(value));
   }
 
-  /** Reloads the entity after a conflict, and replays all changes. */
+  /** Reloads the entity after a write conflict, and applies this request's changes to it again. */
   void refresh(Records reader, Step<?> refused) {
     if (companion != null) {
       companion.refused(refused);
@@ -231,8 +246,8 @@ final class Document<T extends Entity> {
       return List.of(Step.putRecord(record.ifAbsent()));
     }
 
-    // Overwriting a record keeps its origin position. To store a later origin position, delete the
-    // record and create it again.
+    // Overwriting a record never changes its origin position. So if the entity now has a later
+    // origin than its record, delete the record and create it again.
     return after.hasOriginAfter(stored.originPosition())
         ? List.of(Step.deleteRecord(stored), Step.putRecord(record))
         : List.of(

@@ -100,8 +100,9 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   }
 
   /**
-   * If the request has read a user's approval (CIBA), makes all revocations since that approval
-   * apply to the new login.
+   * Prepares the creation of a login. In backchannel authentication (CIBA), the user has approved
+   * the login in an earlier request. The login's origin is then moved back to that approval, so
+   * that revocations since the approval end the login, too.
    */
   void beginLogin() {
     if (approval > 0) {
@@ -110,8 +111,8 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   }
 
   /**
-   * Returns a handle whose reads are at least as fresh as this request's earlier reads. A node
-   * serves them locally.
+   * Returns a tenant handle whose reads are at least as fresh as this request's earlier reads. A
+   * node serves such reads without contacting other nodes.
    */
   Tenant monotonicReader() {
     origin();
@@ -134,8 +135,9 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   }
 
   /**
-   * Reads an entity at least as freshly as this request's earlier reads, or returns null. Use it
-   * for entities that were stored together.
+   * Reads an entity, or returns null if it doesn't exist. The result may be stale, but is never
+   * older than this request's earlier reads. That suffices for an entity that was written together
+   * with an entity that the request has already read.
    */
   <T extends Entity> Document<T> findMonotonic(Kind<T> kind, RealmModel realm, String id) {
     return find(newestReadPosition == 0 ? records.tenant() : monotonicReader(), kind, realm, id);
@@ -191,7 +193,10 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
         .map(stored -> new Document<>(records, stored.key(), kind, realm, stored));
   }
 
-  /** Returns the document for an id without reading it, for a creation or a removal. */
+  /**
+   * Returns this request's working copy of an entity, without reading the entity from the cluster.
+   * Use it to create or remove the entity.
+   */
   <T extends Entity> Document<T> documentFor(Kind<T> kind, RealmModel realm, String id) {
     return cast(
         kind,
@@ -206,7 +211,10 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     cachedWithIndexKey(kind, index).forEach(Document::forget);
   }
 
-  /** Schedules a removal that runs first at the commit. A rollback discards it. */
+  /**
+   * Schedules a removal for when the Keycloak transaction commits, before the other changes are
+   * stored. If the transaction rolls back, the removal doesn't run.
+   */
   void removeAtCommit(Function<Tenant, Answer<?>> removal) {
     removals.add(removal);
   }
@@ -245,7 +253,8 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   private record Conflict(List<Document<?>> documents, Step<?> refused) {}
 
   private void resolve(List<Document<?>> changed, Conflict first) {
-    // Serialize this server's retries, or most of them would conflict again.
+    // Let only one request of this server retry a write to this record at a time. Concurrent
+    // retries would mostly conflict with each other again.
     Lock lock = records.lockFor(changed.get(0).key());
     lock.lock();
     try {
@@ -279,8 +288,8 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
       steps.addAll(documentSteps);
     }
     List<Document<?>> batch = changed.subList(0, count);
-    // Don't retry a write that only stores a new login page. The user can reload the page, and
-    // during an outage such retries would occupy all threads.
+    // Don't retry a write that only stores the state of a newly opened login page. The user can
+    // reload the page, and during an outage such retries would occupy all of Keycloak's threads.
     boolean shouldRetry = !batch.stream().allMatch(Document::isUnique);
 
     for (int from = 0; from < steps.size(); from += STEPS_MAX) {

@@ -142,7 +142,10 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
     }
   }
 
-  /** Fails startup on a permanent problem. An unreachable cluster only delays readiness. */
+  /**
+   * Runs the startup check of the cluster, and throws if it finds a permanent problem. If the
+   * cluster is merely unreachable, Keycloak starts, but reports that it is not ready.
+   */
   private void checkOnce(KeycloakSessionFactory keycloak) {
     if (!isChecked.get() && !isChecked.getAndSet(true) && !check.run(keycloak)) {
       throw new IllegalStateException("jeton-keycloak can't use Jeton: " + check.problem());
@@ -175,7 +178,8 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
 
   @Override
   public JetonStore create(KeycloakSession session) {
-    // An import that replaces a realm removes its sessions before the server starts.
+    // The startup check may not have run yet: an import that replaces a realm already uses the
+    // store before the server starts, to remove the realm's sessions.
     checkOnce(session.getKeycloakSessionFactory());
     JetonStore store = new JetonStore(records, new Route(session)::onlyEndsLogins);
     session.getTransactionManager().enlistPrepare(store);

@@ -17,12 +17,12 @@ import java.util.function.Supplier;
 import java.util.stream.Stream;
 
 /**
- * Stores every secret that this installation has used, in one record that only the configured
- * secrets decrypt. This detects a wrong secret, and lets a secret be replaced without losing
- * sessions.
+ * Stores every secret that this Keycloak installation has used, in one record that only the
+ * currently configured secrets can decrypt. The record lets a server detect a wrong secret, and
+ * lets an operator replace a secret without losing sessions.
  *
- * <p>The first configured secret seals values. The oldest one makes the digests of keys, which must
- * never change.
+ * <p>Values are encrypted with the first configured secret. Record keys are hashed with the oldest
+ * secret ever used, because those hashes must never change.
  */
 final class Keyring {
   private static final RecordKey KEY = RecordKey.of("keycloak:keyring", "keyring");

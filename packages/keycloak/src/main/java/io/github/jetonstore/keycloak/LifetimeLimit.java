@@ -29,14 +29,20 @@ final class LifetimeLimit {
         .anyMatch(violation -> violation.field().contains("lifetime"));
   }
 
-  /** Updates the limit if an operator has lowered it. */
+  /**
+   * Determines the tenant's maximum lifetime again if the cluster no longer allows the cached
+   * value.
+   */
   synchronized void lower() {
     if (!allows(seconds)) {
       search();
     }
   }
 
-  /** Updates the limit if an operator has raised it. */
+  /**
+   * Determines the tenant's maximum lifetime again if the cluster now allows more than the cached
+   * value.
+   */
   synchronized void raise() {
     if (seconds < LIFETIME_MAX_S && allows(seconds + 1)) {
       search();

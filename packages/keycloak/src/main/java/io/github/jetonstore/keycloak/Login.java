@@ -22,9 +22,9 @@ final class Login {
   private static final int CLAIMS_MAX = 256;
 
   /**
-   * For this many seconds after a family's last renewal, CheckAccess is enough to detect its
-   * revocation. Afterwards the family itself is read, because the cluster remembers a revocation
-   * for only 24 hours.
+   * If a family was renewed within this many seconds, the operation CheckAccess suffices to detect
+   * whether it was revoked. A family that has been idle for longer is read directly, because
+   * CheckAccess only knows of a revocation for 24 hours.
    */
   private static final long REVOCATION_RETENTION_S = 12 * 60 * 60;
 
@@ -36,7 +36,10 @@ final class Login {
   /** The OAuth clients by Keycloak's ids, except suspended and removed clients. */
   private final Map<String, ClientModel> clients = new HashMap<>();
 
-  /** The suspended OAuth clients. Only requests that end logins fill this map. */
+  /**
+   * The login's OAuth clients that are suspended. The map stays empty unless the current request is
+   * one that can only end logins, such as a logout.
+   */
   private final Map<String, ClientModel> suspendedClients = new HashMap<>();
 
   Login(JetonStore store, RealmModel realm, Document<UserSessionData> document) {
@@ -56,8 +59,8 @@ final class Login {
   }
 
   /**
-   * Returns the position after which revocations apply to new client sessions, or 0 for a transient
-   * login.
+   * Returns the origin position for client sessions that this request creates: only later
+   * revocations end them. Returns 0 if the login is transient, which means that it is never stored.
    */
   long requestOrigin() {
     return document.key() == null ? 0 : store.origin();
@@ -85,8 +88,9 @@ final class Login {
   }
 
   /**
-   * Waits until a new client session can start without making the tokens of an ended client session
-   * valid again. Call it before tokens are issued.
+   * Waits up to two seconds if one of this login's client sessions has just ended. Keycloak accepts
+   * tokens that are slightly older than their session, so starting a new client session too soon
+   * would make the old tokens valid again. Call this before tokens are issued.
    */
   void awaitSafeRestart() {
     long ms =
@@ -131,8 +135,8 @@ final class Login {
     }
     clients.clear();
     for (ClientModel client : attachedClients) {
-      // The family may have ended only because another request replaced it. If the stored login has
-      // changed, verify the new version instead.
+      // A client session's family also ends when a concurrent request replaces it with a new
+      // family. So reload the login, and start the verification over if the login has changed.
       if (removeIfEnded(data, client, answers.next()) && document.reload()) {
         return verify();
       }
@@ -182,8 +186,9 @@ final class Login {
       return false;
     }
     mirrors.setEndReason(id, access.isActive() ? "timed out" : LoginMirrors.REVOKED);
-    // This change is replayed after a conflict. Compare the data, so that the replay doesn't remove
-    // a client session that another request has updated or restarted.
+    // After a write conflict, the function below runs again on the reloaded login. It removes the
+    // client session only if that session is unchanged, because another request may have updated or
+    // restarted it.
     byte[] ended = Json.write(clientData);
     document.change(
         current -> {

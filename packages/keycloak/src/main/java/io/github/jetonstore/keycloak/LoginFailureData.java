@@ -17,12 +17,13 @@ final class LoginFailureData extends Entity {
     if (realm.isPermanentLockout()) {
       return Long.MAX_VALUE / 2;
     }
-    // Keep the record at least until a running lockout ends, even if the realm's settings change.
+    // Count from the end of the current lockout, if there is one. The record then outlasts the
+    // lockout even if the realm's timeouts are shortened.
     return Math.max(now(), notBefore)
         + (long) Math.max(realm.getMaxDeltaTimeSeconds(), realm.getMaxFailureWaitSeconds());
   }
 
-  /** Resets the failures of the primary credential. */
+  /** Resets the failed attempts and lockouts for the user's first factor, such as the password. */
   void clear() {
     notBefore = 0;
     failures = 0;

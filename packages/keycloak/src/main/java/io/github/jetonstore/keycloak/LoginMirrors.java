@@ -32,7 +32,7 @@ import org.keycloak.models.UserSessionModel.State;
  * </pre>
  */
 final class LoginMirrors implements Document.Companion<UserSessionData> {
-  // The attributes of sessions and families.
+  // The names of the attributes that this extension sets on Jeton sessions and families.
   static final String REALM = "realm";
   static final String OFFLINE = "offline";
   static final String SID = "sid";
@@ -40,12 +40,15 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   /** The prefix of the reason in revocations that Keycloak makes. */
   static final String KEYCLOAK_REASON_PREFIX = "Keycloak: ";
 
-  /** The reason when Keycloak ends a session because of a revocation in Jeton. */
+  /**
+   * The reason that is recorded when Keycloak ends a session in response to a revocation in Jeton.
+   */
   static final String REVOKED = "its session or client was revoked";
 
   /**
-   * Once this many steps are queued for a transaction, the remaining families are left for the
-   * login's next write. The limit leaves capacity for the steps of one more family.
+   * Keeps a transaction within the cluster's limit on steps. Once it has this many steps, updates
+   * of further families are postponed until the login is next written. The value is below the
+   * cluster's limit, because one family can add several steps.
    */
   private static final int STEPS_MAX = 26;
 
@@ -71,7 +74,10 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     this.clients = clients;
   }
 
-  /** Records why the login ends, and whether it is the last login with its sid. */
+  /**
+   * Records why the login ends, and whether no other login uses its sid. An online and an offline
+   * login can share a sid.
+   */
   void setEndReason(String reason, boolean isLastLoginWithSid) {
     this.reason = reason;
     this.isLastLoginWithSid = isLastLoginWithSid;
@@ -82,7 +88,10 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     reasons.put(client, reason);
   }
 
-  /** Marks the login as suspended, so its record can be deleted but not changed. */
+  /**
+   * Records that the login is suspended. The cluster then allows deleting the login's record, but
+   * not updating it.
+   */
   void markSuspended() {
     isSuspended = true;
   }
@@ -110,7 +119,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       }
     }
 
-    // Write the record before dependent steps, so that a race is reported as a version conflict.
+    // Put the write of the login's record before the steps that depend on it. If another request
+    // has changed the login, the transaction then fails with a version conflict, and not with the
+    // refusal of a later step.
     steps.addAll(record.get());
     steps.addAll(later);
     if (before != null) {
@@ -142,7 +153,10 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     return steps;
   }
 
-  /** Creates, replaces or renews the Jeton session. Returns whether a new session is created. */
+  /**
+   * Adds the steps that create, replace or renew the Jeton session that represents a Keycloak
+   * login. Returns whether the steps create a new Jeton session.
+   */
   private boolean syncSession(
       UserSessionData before, UserSessionData login, List<Step<?>> first, List<Step<?>> later) {
     Timeouts timeouts = Timeouts.of(login, realm);
@@ -155,9 +169,10 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       return false;
     }
     if (login.mirror != null) {
-      // The Jeton session is replaced under a new id. An earlier revocation that exempted only the
-      // old id would end the replacement, so advance the login's origin position past it. This is
-      // safe because this request has already checked the login against earlier revocations.
+      // The replacement Jeton session gets a new id. An earlier revocation may have exempted the
+      // old id, and would not exempt the new id. So move the login's origin forward to this
+      // request's position, after which earlier revocations no longer apply. That is safe, because
+      // this request has already checked the login against them.
       login.clients.values().forEach(clientData -> clientData.origin = clientData.origin(login));
       login.origin = Math.max(login.origin, store.origin());
     }
@@ -190,7 +205,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       clientData.mirror = isReusable ? old : null;
     } else if (!isReusable) {
       if (old != null) {
-        // The cluster refuses this step if the old family was revoked meanwhile.
+        // Touch the old family before replacing it. If it was revoked meanwhile, this step fails
+        // the transaction, so that the new family can't undo the revocation.
         steps.add(Step.touch(OpaqueToken.of(old.token)));
       }
 
@@ -227,9 +243,11 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   }
 
   /**
-   * Returns whether a new family can be bound to the session. Jeton refuses that if the OAuth
-   * client was revoked after the session began. The family then stays unbound, so that single
-   * sign-on works; the login's record still ends with the session.
+   * Returns whether a new family for {@code client} can be bound to the login's Jeton session.
+   * Jeton refuses the binding if the OAuth client was revoked after the session began.
+   *
+   * <p>In that case the family is created without a session, so that single sign-on still works.
+   * Ending the session still ends the login's record.
    */
   private boolean mayBind(UserSessionData login, String client) {
     AccessClaims claims =
@@ -266,7 +284,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   }
 
   /**
-   * Returns the login's IP address if it is safe to store. Behind a proxy, it comes from a header.
+   * Returns the login's IP address, or an empty string if it is too long or has unprintable
+   * characters. Behind a proxy, the address comes from an HTTP header, and can be any text.
    */
   private static String address(UserSessionData login) {
     String text = Objects.toString(login.ipAddress, "");

@@ -52,7 +52,10 @@ final class Logins {
     return document;
   }
 
-  /** Returns the active logins under a per-user index key. */
+  /**
+   * Returns the active logins with the index key {@code index}. All are loaded at once, so the key
+   * should select the logins of only one user.
+   */
   Stream<Login> findAll(RealmModel realm, String index, boolean offline) {
     return store.findAll(kind(offline), realm, index).stream()
         .map(document -> loginIfActive(realm, document))
@@ -91,7 +94,7 @@ final class Logins {
     return counterpart == null || counterpart.value().isEmptyOfflineSession();
   }
 
-  /** Filters a listing down to its active logins, and makes them read-only. */
+  /** Returns the active logins among {@code documents}. The returned logins can't be changed. */
   Stream<Login> readOnly(RealmModel realm, Stream<Document<UserSessionData>> documents) {
     return documents.mapMulti(
         (document, active) -> {

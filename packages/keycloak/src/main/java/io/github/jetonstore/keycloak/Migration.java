@@ -65,7 +65,10 @@ final class Migration {
     return session.getProvider(UserSessionPersisterProvider.class);
   }
 
-  /** Returns whether the database may still have sessions. */
+  /**
+   * Returns whether Keycloak's database may still contain sessions that have not been migrated to
+   * Jeton.
+   */
   boolean isPending() {
     return isPending;
   }
@@ -83,7 +86,10 @@ final class Migration {
     return !rows.isEmpty();
   }
 
-  /** Migrates one session. Returns false if it must wait for the end of a suspension. */
+  /**
+   * Migrates one session from Keycloak's database to Jeton. Returns false if a suspension prevents
+   * the migration for now.
+   */
   private boolean move(UserSessionModel row) {
     RealmModel realm = row.getRealm();
     UserSessionData data = UserSessionData.of(row, row.isOffline());
@@ -110,8 +116,9 @@ final class Migration {
       AuthenticatedClientSessionModel clientSession = clientSessions.get(index);
       UserSessionData.Client copy = UserSessionData.Client.of(clientSession);
       if (answers.get(index + 1) instanceof Access.Denied) {
-        // The cluster may report a suspension for a session that is also revoked. Use the lowest
-        // origin position, so that all revocations apply to the migrated session.
+        // This client session is denied, and a reported suspension may hide that it is also
+        // revoked. Give it the lowest origin position, so that every existing revocation still
+        // applies after the migration.
         copy.origin = 1;
       }
 
@@ -168,7 +175,8 @@ final class Migration {
     int remaining = 0;
     List<Object[]> page = List.of();
     do {
-      // Oracle treats an empty string as null.
+      // Start the first page after a space and not after an empty string, because Oracle treats an
+      // empty string as null.
       Object after = page.isEmpty() ? " " : page.get(page.size() - 1)[0];
       page = Jobs.run(keycloak, job -> rowsAfter(job, offline, after));
 

@@ -11,10 +11,16 @@ import java.time.Duration;
 final class Mirror {
   public String id;
 
-  /** A family's newest token. It is rotated to renew the family, and no OAuth client has it. */
+  /**
+   * The newest refresh token of the Jeton family. It is never sent to an OAuth client: this
+   * extension only rotates it to reset the family's idle timeout.
+   */
   public String token;
 
-  /** The OAuth client's name when the family was created. */
+  /**
+   * The name that the family's OAuth client had when the family was created. The client may have
+   * been renamed since.
+   */
   public String client;
 
   public long idleS;

@@ -17,14 +17,17 @@ import org.keycloak.protocol.oidc.TokenManager;
 import org.keycloak.representations.RefreshToken;
 import org.keycloak.services.ErrorResponseException;
 
-/** A refresh token that a client presents while "Revoke refresh token" is on. */
+/**
+ * A refresh token that an OAuth client presents in a realm that rotates refresh tokens (Keycloak's
+ * setting "Revoke refresh token").
+ */
 final class PresentedToken {
   static final String GENERATION = "jeton_generation";
 
   /**
-   * How much later than the presented token another token of the same generation may have been
-   * issued. Repeated refreshes produce such tokens, and the record of spent tokens must outlast
-   * them all.
+   * The longest assumed time between the issue of two refresh tokens of the same generation. Such
+   * tokens arise when a refresh is repeated. The record of spent tokens is kept this much longer,
+   * so that it outlasts all of them.
    */
   private static final long GENERATION_SPREAD_MAX_S = 60 * 60;
 
@@ -86,7 +89,10 @@ final class PresentedToken {
         .classify(generation(token), policy, presentedAtMs);
   }
 
-  /** Returns whether the token would be accepted even without a grace period. */
+  /**
+   * Returns whether the refresh token is usable without relying on its grace period: it is unused,
+   * or the realm's reuse limit allows another use.
+   */
   boolean isUnspent() {
     RefreshChain.TokenStatus status = status();
     return status == RefreshChain.TokenStatus.UNSPENT

@@ -6,8 +6,9 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.protocol.oidc.utils.OAuth2Code;
 
 /**
- * Prevents the codes and tokens of an ended client session from working again when single sign-on
- * starts a new one. Keycloak binds them only to the user session and the OAuth client.
+ * Keeps the authorization codes and tokens of an ended client session invalid when single sign-on
+ * starts a new client session. Keycloak would accept them again, because it binds them only to the
+ * user session and the OAuth client.
  */
 final class Redemption {
   private Redemption() {}

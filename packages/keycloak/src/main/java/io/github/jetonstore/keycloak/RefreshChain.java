@@ -17,19 +17,21 @@ final class RefreshChain extends Entity {
 
   private static final int GRACES_MAX = 16;
 
-  /** The newest generation that was presented. */
+  /**
+   * The highest generation of refresh token that has been spent, or -1 if no token is spent yet.
+   */
   public long spent = -1;
 
   /**
-   * How often a token of the generation {@link #spent} was accepted after its grace period, as
-   * "Refresh token max reuse" allows.
+   * How many times the most recently spent generation was accepted again after its grace period.
+   * Keycloak's setting "Refresh token max reuse" limits this count.
    */
   public int reuses;
 
   /** The start of each recent generation's grace period, in Unix milliseconds. */
   public TreeMap<Long, Long> graces = new TreeMap<>();
 
-  /** When the last spent token expires, in seconds since 1970. */
+  /** The time by which all spent tokens of this chain have expired, in Unix seconds. */
   public long endsAt;
 
   /** The status of a presented token. */
@@ -69,7 +71,10 @@ final class RefreshChain extends Entity {
         && (startedAtMs == null ? generation == spent : nowMs < startedAtMs + policy.graceMs());
   }
 
-  /** Records a refresh. Returns false if the token gets no successor. */
+  /**
+   * Records that a token of the given generation is used for a refresh. Returns false if the
+   * refresh must be refused.
+   */
   boolean spend(long generation, ReusePolicy policy, long nowMs) {
     TokenStatus status = classify(generation, policy, nowMs);
     if (status == TokenStatus.UNSPENT) {
@@ -84,7 +89,10 @@ final class RefreshChain extends Entity {
     return status == TokenStatus.UNSPENT || status == TokenStatus.REPEATED;
   }
 
-  /** Starts a generation's grace once its successor was sent. Returns whether the chain changed. */
+  /**
+   * Starts the grace period of a spent generation. Call it once the successor token was sent to the
+   * OAuth client. Returns whether this object has changed.
+   */
   boolean beginGrace(long generation, long nowMs) {
     return generation == spent && spent >= 0 && graces.putIfAbsent(generation, nowMs) == null;
   }

@@ -26,7 +26,10 @@ import org.keycloak.protocol.oidc.refresh.RefreshTokenProviderFactory;
 import org.keycloak.representations.AccessToken;
 import org.keycloak.representations.RefreshToken;
 
-/** Refreshes as Keycloak does, but a {@link RefreshChain} decides which tokens are spent. */
+/**
+ * Handles refresh requests like Keycloak's default provider, except that a {@link RefreshChain}
+ * stored in Jeton decides which tokens are spent.
+ */
 public final class RefreshTokens extends DefaultRefreshTokenProvider {
   /**
    * A placeholder for the reuse id, under which Keycloak tracks the use of a refresh token. The
@@ -58,7 +61,10 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
       return new RefreshTokens(session);
     }
 
-    /** Ranks this provider above the default, but below the provider for verifiable credentials. */
+    /**
+     * Returns this provider's priority. Keycloak prefers it to the default refresh token provider,
+     * but not to the provider for verifiable credentials.
+     */
     @Override
     public int order() {
       return 1;

@@ -63,9 +63,11 @@ final class RevocationWatcher {
   }
 
   /**
-   * Removes the online and offline logins with a revoked sid, by loading them through {@link
-   * Logins#find}. The cluster can't end a login itself if the login is offline or its Jeton session
-   * has a different id, because the record is then not bound to the sid.
+   * Removes the online and the offline login of a revoked sid. Loading them suffices, because
+   * {@link Logins#find} removes a login that it finds revoked.
+   *
+   * <p>The cluster itself only ends records that are bound to the sid. That excludes offline
+   * logins, and logins whose Jeton session has a different id than their sid.
    */
   private void verify(Tenant tenant, String sid) {
     for (boolean offline : List.of(false, true)) {
@@ -113,9 +115,11 @@ final class RevocationWatcher {
   }
 
   /**
-   * Returns whether this notice requires a back-channel logout for the family. For a cutoff, the
-   * family must have been revoked at the notice's position. Other notices skip that comparison,
-   * because a predicate revocation is reported by a sweep, at later positions.
+   * Returns whether this revocation notice requires a back-channel logout for the family.
+   *
+   * <p>A cutoff notice counts only if its position equals that of the family's revocation.
+   * Positions are not compared for other notices, because a background sweep reports the families
+   * of a predicate revocation later, at higher positions.
    */
   private static boolean needsLogout(Family family, RevocationNotice notice) {
     return family.attributes().containsKey(LoginMirrors.SID)

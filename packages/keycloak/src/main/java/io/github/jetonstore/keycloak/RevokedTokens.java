@@ -46,7 +46,10 @@ public final class RevokedTokens implements RevokedTokenProvider {
     return true;
   }
 
-  /** Revokes the token for resource servers. Keycloak has checked that it belongs to the caller. */
+  /**
+   * Revokes an access token in the cluster, so that resource servers reject it. Keycloak has
+   * already checked that the token belongs to the calling OAuth client.
+   */
   private void denyForWatchers(String id, Instant expiresAt) {
     String client = ClientNames.of(session.getContext().getClient());
     try {
@@ -55,7 +58,8 @@ public final class RevokedTokens implements RevokedTokenProvider {
       if (!e.reason().equals("INVALID_REQUEST")) {
         throw e;
       }
-      // The token outlives the tenant's access_ttl_max, so revoke it for that maximum.
+      // The cluster rejected the expiry, because it exceeds the tenant's access_ttl_max. Pass
+      // Instant.EPOCH, which revokes the token for the longest time that the tenant allows.
       records.write(tenant -> tenant.access().revoke(id, client, Instant.EPOCH)).orElseThrow();
     }
   }

@@ -37,7 +37,10 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     List.copyOf(document.lastValue().tabs.keySet()).forEach(this::migrateLegacyTab);
   }
 
-  /** Migrates a tab that release 0.2.0 stored into its own record. */
+  /**
+   * Moves a browser tab's login state into a separate record. Release 0.2.0 stored all tabs inside
+   * the browser's record.
+   */
   private void migrateLegacyTab(String id) {
     TabData tab = document.lastValue().tabs.get(id);
     tab.origin = document.origin();
@@ -113,22 +116,25 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     }
 
     if (isRevoked(tab.value(), client)) {
-      // Without the tab, Keycloak restarts the login.
+      // Remove this browser tab's login state, which makes Keycloak restart the login.
       removeTab(tabId);
       return null;
     }
     return current(new AuthenticationTab(session, this, client, tab));
   }
 
-  /** Returns whether a revocation has come since the tab's user was authenticated. */
+  /**
+   * Returns whether the login in this browser tab was revoked after its user had been
+   * authenticated.
+   */
   private boolean isRevoked(TabData tab, ClientModel client) {
     if (tab.user == null || CommonClientSessionModel.Action.LOGGING_OUT.name().equals(tab.action)) {
       return false;
     }
     AccessClaims user = AccessClaims.of(tab.user, ClientNames.of(client)).withPosition(tab.origin);
 
-    // Also check the claims without the sid. The cluster reports only one cause, so an ended
-    // earlier session with this sid would hide a revocation of the user.
+    // Check the user both without and with the sid. The cluster reports only one cause per check,
+    // so an earlier session that ended under this sid could hide a revocation of the user.
     for (Access access :
         Login.check(store.monotonicReader(), List.of(user, user.withSession(getId())))) {
       if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {
@@ -152,7 +158,8 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     tab.client = client.getId();
     tab.timestamp = Entity.now();
 
-    // Another tab may have finished its login meanwhile, and removed the browser's record.
+    // Recreate the record that the browser's tabs share, if it is missing. Another tab may have
+    // removed it on completing its login.
     document.create(AuthenticationSessions.data(realm, getId()));
     document.change(data -> data.tabIds.add(id));
     setTimestamp(tab.timestamp);

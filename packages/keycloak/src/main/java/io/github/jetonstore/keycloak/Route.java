@@ -5,8 +5,9 @@ import org.keycloak.http.HttpRequest;
 import org.keycloak.models.KeycloakSession;
 
 /**
- * Classifies a request by its method and path, because Keycloak reads a session in the same way to
- * use it and to end it. Never list a route that can grant access.
+ * Determines from a request's HTTP method and path whether the request only ends logins. The
+ * session providers can't see that otherwise, because Keycloak reads a session in the same way to
+ * use it and to end it. Never add a route to this class that can grant access.
  */
 final class Route {
   private static final String OIDC = "(GET|POST) /realms/[^/]+/protocol/openid-connect/";
@@ -23,15 +24,18 @@ final class Route {
     this.session = session;
   }
 
-  /** Returns whether an OAuth client revokes one of its tokens (RFC 7009). */
+  /** Returns whether this is a request to the token revocation endpoint (RFC 7009). */
   boolean revokesToken() {
     return matches(REVOCATION);
   }
 
-  /** Returns whether the rest of the request can only end logins. */
+  /**
+   * Returns whether the current request, from this point on, can only end logins and can't grant
+   * any access. A logout is such a request.
+   */
   boolean onlyEndsLogins() {
-    // An admin request qualifies only after Keycloak has accepted its bearer token. Before that,
-    // Keycloak reads the administrator's own login to grant access.
+    // An administrator's deletion request counts only once Keycloak has accepted its bearer token.
+    // Until then, Keycloak reads the administrator's own login, and that read does grant access.
     return revokesToken()
         || matches(LOGOUT)
         || matches(ADMIN_DELETION) && session.getContext().getBearerToken() != null;

@@ -22,7 +22,7 @@ import org.keycloak.common.util.SecretGenerator;
 final class SealedRecords {
   static final Duration LIFETIME_MAX = Duration.ofDays(400);
 
-  /** How long a request waits for the outcome of a write that the cluster may have stored. */
+  /** How long a write is retried while it is unknown whether the cluster has stored it. */
   private static final Duration WRITE_RETRY_TIMEOUT = Duration.ofSeconds(30);
 
   private final Tenant tenant;
@@ -85,7 +85,7 @@ final class SealedRecords {
   /** Builds a record with a sealed value and a lifetime of at least {@code seconds}. */
   NewRecord create(RecordKey key, Object value, long seconds) {
     NewRecord record = new NewRecord(key).value(seal(key, value));
-    // Beyond the maximum lifetime, store the record without an expiry.
+    // If the requested lifetime exceeds the cluster's maximum, store the record without an expiry.
     return seconds > LIFETIME_MAX.toSeconds()
         ? record
         : record.lifetime(Duration.ofSeconds(seconds));

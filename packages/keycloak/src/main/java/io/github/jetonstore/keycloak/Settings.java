@@ -104,7 +104,8 @@ record Settings(
     if (lines.isEmpty() || lines.size() > SECRETS_MAX) {
       throw invalidSetting("secret-file", "has " + lines.size() + " lines: give 1 to 8 secrets");
     }
-    // A comment line must not be accepted as a secret, since it would decrypt all sessions.
+    // Reject comment lines. Every line of the file counts as a secret, so the guessable text of a
+    // comment could otherwise decrypt all sessions.
     if (lines.stream().anyMatch(line -> line.startsWith("#") || line.contains("\0"))) {
       throw invalidSetting(
           "secret-file", "has a comment, or is not UTF-8: put one secret on each line");

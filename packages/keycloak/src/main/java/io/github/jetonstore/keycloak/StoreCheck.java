@@ -19,7 +19,8 @@ final class StoreCheck {
   private static final Logger LOG = Logger.getLogger(StoreCheck.class);
 
   /**
-   * The feature level of release 0.2.0, the first in which a late write can't undo a revocation.
+   * The lowest cluster level that this extension accepts. It is the level of release 0.2.0, the
+   * first release in which a delayed write can't undo a revocation.
    */
   private static final int LEVEL_MIN = 12;
 
@@ -83,7 +84,10 @@ final class StoreCheck {
     }
   }
 
-  /** Finds the secret that release 0.2.0 used for its records. That release stored no keyring. */
+  /**
+   * Determines with which of the configured secrets release 0.2.0 stored its records, by trying
+   * each secret. That release did not yet record its secrets in a {@link Keyring}.
+   */
   private String oldestSecret(KeycloakSessionFactory keycloak) {
     List<String> realms = Jobs.realms(keycloak);
     for (String secret : settings.secrets()) {
@@ -92,8 +96,9 @@ final class StoreCheck {
       }
     }
 
-    // Check for the keyring after counting, because the counted record may be the keyring that
-    // another server has just stored.
+    // If the tenant has records but no configured secret finds any, the secret is probably wrong.
+    // Check last that there is still no keyring, because the count may include a keyring record
+    // that another server has just stored.
     if (!settings.sharesTenant()
         && tenant.revocations().count(Revocations.wholeTenant()).orElseThrow().records() > 0
         && !keyring.isStored()) {

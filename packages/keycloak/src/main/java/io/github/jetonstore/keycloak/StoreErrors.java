@@ -67,7 +67,8 @@ public final class StoreErrors {
       return KeycloakErrorHandler.getResponse(session, cause);
     }
 
-    // Keycloak's pages need a transaction, and the request's transaction may have ended.
+    // Respond with JSON instead of Keycloak's error page. Rendering that page needs a transaction,
+    // and the request's transaction may have ended.
     session.getTransactionManager().setRollbackOnly();
     Logger.getLogger(StoreErrors.class).warnf("A request gets %d: %s", status, cause.getMessage());
     String description = status == 400 ? "Session not active" : "Please try again";

@@ -22,7 +22,10 @@ final class TabData extends Entity {
   public String protocol;
   public String user;
 
-  /** The position from before the user's credentials were checked. */
+  /**
+   * The cluster's position from before the user's credentials were checked. A revocation after this
+   * position also ends the login in progress.
+   */
   public long origin;
 
   public Map<String, ExecutionStatus> executions = new HashMap<>();

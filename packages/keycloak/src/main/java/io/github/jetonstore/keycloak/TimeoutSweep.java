@@ -19,8 +19,9 @@ import org.keycloak.models.utils.RealmExpiration;
  */
 final class TimeoutSweep {
   /**
-   * The interval between sweeps. It is shorter than the expiry margin, so that a raised timeout is
-   * applied before a record expires.
+   * The interval at which changed realm timeouts are applied to stored logins. It is shorter than
+   * {@link Entity#EXPIRY_MARGIN_S}, so that a raised timeout reaches a record before the cluster
+   * deletes the record as expired.
    */
   static final Duration SWEEP_INTERVAL = Duration.ofSeconds(Entity.EXPIRY_MARGIN_S / 3);
 

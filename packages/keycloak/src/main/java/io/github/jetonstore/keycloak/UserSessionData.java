@@ -37,21 +37,28 @@ final class UserSessionData extends Entity {
   public Map<String, String> notes = new HashMap<>();
   public Map<String, Client> clients = new HashMap<>();
 
-  /** The position after which revocations apply, or 0 if release 0.2.0 stored the session. */
+  /**
+   * The session's origin position: only revocations after it end the session. It is 0 if release
+   * 0.2.0 stored the session.
+   */
   public long origin;
 
-  /** The corresponding Jeton session, or null for an offline session. */
+  /** The Jeton session that represents this Keycloak user session. Null for an offline session. */
   public Mirror mirror;
 
-  /** When the newest token of any ended client session was issued, in Unix seconds. */
+  /**
+   * The latest time at which a token was issued for a client session that has since ended, in Unix
+   * seconds.
+   */
   public int endedTokensAt;
 
   /** The stored form of a client session. */
   @JsonIgnoreProperties(ignoreUnknown = true)
   static final class Client {
     /**
-     * Keycloak tracks reuse with session notes for each chain, which is a refresh token and its
-     * successors. A migrated session keeps the notes of only this many chains.
+     * The maximum number of refresh token chains whose reuse data a migrated client session keeps.
+     * A chain is an initial refresh token and its successors. Keycloak stores session notes for
+     * each chain to detect reuse.
      */
     private static final int CHAINS_MAX = 100;
 
@@ -61,15 +68,19 @@ final class UserSessionData extends Entity {
     public int timestamp;
     public Map<String, String> notes = new HashMap<>();
 
-    /** The position after which revocations apply, or 0 to use the login's origin. */
+    /**
+     * The client session's origin position: only revocations after it end the client session. If it
+     * is 0, the origin of the user session applies.
+     */
     public long origin;
 
-    /** The corresponding Jeton family. */
+    /** The Jeton family that represents this Keycloak client session. */
     public Mirror mirror;
 
     /**
-     * The latest refresh time among the reuse-tracking notes that were deleted, in Unix seconds.
-     * Tokens issued up to this time may have been spent without a remaining note.
+     * For refresh tokens issued up to this time, it may be unknown whether they are spent, because
+     * the session notes that recorded their use were deleted. The value is the latest refresh time
+     * in the deleted notes, in Unix seconds.
      */
     public int forgottenAt;
 
@@ -84,7 +95,7 @@ final class UserSessionData extends Entity {
       return client;
     }
 
-    /** Initializes the client session to start now. */
+    /** Sets the client session's start time to the current time, and sets its origin position. */
     Client begin(UserSessionModel login, long origin) {
       this.origin = origin;
       timestamp = now();
@@ -124,8 +135,9 @@ final class UserSessionData extends Entity {
   }
 
   /**
-   * Converts a session from Keycloak's database or from release 0.2.0: sets its origin position,
-   * and deletes excess reuse-tracking notes.
+   * Upgrades a session that was stored by Keycloak's database or by release 0.2.0. Sets its origin
+   * position, and limits the number of session notes in which Keycloak has tracked the reuse of
+   * refresh tokens.
    */
   void adopt(long origin) {
     this.origin = origin;
@@ -133,9 +145,9 @@ final class UserSessionData extends Entity {
   }
 
   /**
-   * Returns the time after which a new client session can start without making the tokens of an
-   * ended one valid again. Keycloak accepts tokens that are up to a second older than their
-   * session.
+   * Returns the earliest safe start time for a new client session. Keycloak accepts tokens that are
+   * up to a second older than their session, so an earlier start would make the tokens of an ended
+   * client session valid again.
    */
   long safeRestartTime() {
     return endedTokensAt + 2L;
@@ -213,7 +225,10 @@ final class UserSessionData extends Entity {
     return origin > position;
   }
 
-  /** Lets concurrent logins in two tabs share this session, if they are for the same user. */
+  /**
+   * Returns whether a request that tried to create the session {@code other} may use this existing
+   * session instead. That lets two browser tabs log in at once, if both log in the same user.
+   */
   @Override
   boolean canSubstituteFor(Entity other) {
     return super.canSubstituteFor(other) && user.equals(((UserSessionData) other).user);

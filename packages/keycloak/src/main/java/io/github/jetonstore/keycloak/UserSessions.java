@@ -34,8 +34,8 @@ public final class UserSessions implements UserSessionProvider {
   private final Migration migration = JetonStoreFactory.running().migration();
 
   /**
-   * The logins that exist only during this request, by id. In a token exchange, a transient login
-   * has the same id as a stored login.
+   * The logins that are never stored and exist only during this request, by id. They are kept
+   * apart, because in a token exchange such a login has the same id as a stored login.
    */
   private final Map<String, UserSession> transients = new HashMap<>();
 
@@ -187,7 +187,8 @@ public final class UserSessions implements UserSessionProvider {
   @Override
   public AuthenticatedClientSessionModel createClientSession(
       RealmModel realm, ClientModel client, UserSessionModel userSession) {
-    // Keycloak itself copies the client session to an offline session.
+    // Always attach the client session to the online login. If an offline session is needed,
+    // Keycloak copies the client session there itself.
     return attach(userSession, false, client, new UserSessionData.Client());
   }
 
@@ -281,8 +282,9 @@ public final class UserSessions implements UserSessionProvider {
   }
 
   /**
-   * Finds a brokered user's sessions. {@code id} is "alias.userId", and both parts may contain
-   * dots.
+   * Finds the sessions of a user who logged in through an external identity provider. {@code id} is
+   * the provider's alias, a dot, and the user's id at that provider. Both parts may contain dots,
+   * so every dot is tried as the separator.
    */
   private Stream<UserSessionModel> ofBrokerUser(RealmModel realm, String id, boolean offline) {
     for (int dot = id.indexOf('.'); dot >= 0; dot = id.indexOf('.', dot + 1)) {
@@ -397,7 +399,8 @@ public final class UserSessions implements UserSessionProvider {
   @Override
   public void onClientRemoved(RealmModel realm, ClientModel client) {
     Migration.database(session).onClientRemoved(realm, client);
-    // Revoke only if there are families, since each such revocation starts a sweep.
+    // Skip the revocation if the removed client has no families, because the revocation would start
+    // a needless background sweep in the cluster.
     if (Stream.of(false, true)
         .anyMatch(offline -> families(realm, client, offline).findAny().isPresent())) {
       logins.revoke(inRealm(realm).client(ClientNames.of(client)), "the client was removed");

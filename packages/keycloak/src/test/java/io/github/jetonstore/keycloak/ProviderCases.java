@@ -566,7 +566,8 @@ final class ProviderCases {
 
         familyIds.add(families(factory, name).get(0).id());
       }
-      // A family lasts at most 400 days, so it was replaced exactly once.
+      // The login has outlasted the 400 days that a family can last, so its family must have been
+      // replaced exactly once.
       assertEqual(2, familyIds.size());
 
       Family last = families(factory, name).get(0);

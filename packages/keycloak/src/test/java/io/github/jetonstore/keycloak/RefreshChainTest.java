@@ -22,7 +22,7 @@ class RefreshChainTest {
   }
 
   @Test
-  void aRepetitionDoesNotExtendTheGrace() {
+  void presentingASpentTokenAgainDoesNotExtendItsGracePeriod() {
     refresh(0, DEFAULT_POLICY, 0);
     refresh(0, DEFAULT_POLICY, 29_999);
     assertEquals(STOLEN, chain.classify(0, DEFAULT_POLICY, 30_000));
@@ -30,7 +30,7 @@ class RefreshChainTest {
   }
 
   @Test
-  void aRefreshWithoutAResponseCanBeRepeatedAfterAnyOutage() {
+  void refreshThatGotNoResponseCanBeRetriedHoweverLongTheOutageLasted() {
     assertTrue(chain.spend(0, DEFAULT_POLICY, 0));
     assertEquals(REPEATED, chain.classify(0, DEFAULT_POLICY, 3_600_000));
     refresh(0, DEFAULT_POLICY, 3_600_000);
@@ -47,7 +47,7 @@ class RefreshChainTest {
   }
 
   @Test
-  void realmReuseLimitAppliesWithoutGrace() {
+  void spentTokenIsAcceptedUpToTheRealmsReuseLimitWhenGracePeriodIsZero() {
     RefreshChain.ReusePolicy twice = new RefreshChain.ReusePolicy(0, 1);
     refresh(0, twice, 0);
     refresh(0, twice, 0);
@@ -55,7 +55,7 @@ class RefreshChainTest {
   }
 
   @Test
-  void chainRecordDoesNotGrowWithRefreshes() {
+  void recordOfSpentTokensStaysSmallAfterThousandsOfRefreshes() {
     for (int generation = 0; generation < 10_000; generation++) {
       refresh(generation, DEFAULT_POLICY, generation);
     }

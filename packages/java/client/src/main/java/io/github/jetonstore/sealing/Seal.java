@@ -45,7 +45,10 @@ public final class Seal {
     return new Seal(2, "jeton/seal/2", utf8(presented), context, aad);
   }
 
-  /** Returns the seal for the result of a single flight. */
+  /**
+   * Returns the seal that encrypts the result that one lock holder computes for all concurrent
+   * callers (single flight).
+   */
   public static Seal ofFlight(String tenant, String lock, long fence, byte[] secret) {
     byte[] context = join(withLength(tenant), withLength(lock));
     return new Seal(1, "jeton/flight/1", secret, context, join(context, u64(fence)));

@@ -109,7 +109,10 @@ final class AuthorizationFormat {
     return json;
   }
 
-  /** Copies the collections in claims: Jackson can't create a view, such as a map's key set. */
+  /**
+   * Copies the collections in a token's claims into plain collections. Jackson can't deserialize
+   * collection views, such as a map's key set.
+   */
   private static Object copyCollections(Object value) {
     if (value instanceof Map<?, ?> map) {
       Map<Object, Object> copy = new LinkedHashMap<>();

@@ -106,7 +106,10 @@ public final class JetonOAuth2AuthorizationConsentService
     return keys(consent.getRegisteredClientId(), consent.getPrincipalName());
   }
 
-  /** Returns the consent's key under each secret. Writes use the first key. */
+  /**
+   * Returns the record keys under which a consent may be stored, one for each configured storage
+   * secret. Writes use the first record key.
+   */
   private List<RecordKey> keys(String client, String principal) {
     // The length prefix makes the concatenation unambiguous.
     String text = client.length() + ":" + client + principal;

@@ -85,7 +85,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   /** How long an expired token stays readable, so that the client gets the right error. */
   private static final Duration EXPIRED_RETENTION = Duration.ofMinutes(1);
 
-  /** How long a request waits for the outcome of a write that the cluster may have stored. */
+  /** How long a write is retried while it is unknown whether the cluster has stored it. */
   private static final Duration WRITE_RETRY_TIMEOUT = Duration.ofSeconds(60);
 
   private static final String WRONG_SECRET_MESSAGE =
@@ -190,13 +190,14 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     ReadMark unread = new ReadMark(By.ID, 0, 0, null, familyId(authorization));
     Optional<Refusal> refusal = save(authorization, readMark == null ? unread : readMark);
     Code code = refusal.map(Refusal::code).orElse(null);
-    // The caller may be updating an authorization that it didn't read through this service.
+    // An authorization that was not loaded through this service is first saved as new. If its id
+    // already exists, treat the save as an update of the stored authorization.
     boolean isUnread = readMark == null && code == Code.ALREADY_EXISTS;
     if (isUnread || code == Code.VERSION_MISMATCH && hasOnlyCode(authorization)) {
       OAuth2Authorization existing = findById(authorization.getId());
 
-      // A double click on the consent page saves two codes. The later code must be valid, because
-      // the browser follows the later response.
+      // A double click on the consent page saves two authorization codes. Let the second code
+      // replace the first, because the browser follows the second response.
       if (existing != null
           && (isUnread
               || hasOnlyCode(existing)
@@ -254,7 +255,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       NewRecord record = record(key, serialized, roots, expiresAt(authorization));
       indexKeys(authorization, isLegacy).forEach(record::indexKey);
       if (readMark.version > 0 && readMark.by == By.ID) {
-        // If two requests redeem the same code, only one gets tokens.
+        // Require the version that was read, so that only one of two requests that redeem the same
+        // authorization code gets tokens.
         record.ifVersion(readMark.version);
       } else if (readMark.version == 0) {
         record.ifAbsent();
@@ -279,7 +281,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       boolean wasRevoked = stored != null && stored.getAccessToken().isInvalidated();
       byte[] text = wasRevoked ? format.write(ReadMark.without(stored), registered) : serialized;
       NewRecord record = record(accessKey, text, roots, recordExpiry(access.getToken()));
-      // Skip the version check for an older release's record, whose key may change with the secret.
+      // Replace the record only if it is unchanged since the read. Skip this check for records of
+      // older releases: their record key depends on the storage secret, so this write may go to a
+      // different record than the one that was read.
       if (stored != null && !isLegacy) {
         record.ifVersion(ReadMark.of(stored).version);
       }
@@ -296,8 +300,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (rotation != null
         && performed.answer(rotation) instanceof Rotation.Next<OpaqueToken> next
         && next.how() == Rotation.How.REPLAYED) {
-      // The cluster didn't adopt this request's new refresh token, because more than a hundred
-      // requests presented the old token at once. The client can retry.
+      // The new refresh token that Spring generated is not valid. The cluster accepts only a
+      // limited number of successors, and more than a hundred requests presented the old token at
+      // once. The OAuth client can retry.
       String description = "too many requests have used this refresh token at once";
       throw new OAuth2AuthenticationException(
           new OAuth2Error(OAuth2ErrorCodes.TEMPORARILY_UNAVAILABLE, description, null));
@@ -353,7 +358,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     };
   }
 
-  /** Revokes an access token also for resource servers, which know it only by its claims. */
+  /**
+   * Revokes an access token by its {@code jti}, so that resource servers reject it, too. They check
+   * only the token's claims, and never read its record.
+   */
   private void revokeAccessToken(
       OAuth2Authorization.Token<OAuth2AccessToken> access, String client) {
     Instant end = Objects.requireNonNullElse(access.getToken().getExpiresAt(), Instant.EPOCH);
@@ -368,7 +376,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       if (!e.reason().equals("INVALID_REQUEST")) {
         throw e;
       }
-      // The token outlives the tenant's access_ttl_max, so revoke it for that maximum.
+      // The cluster rejected the expiry, because it exceeds the tenant's access_ttl_max. Pass
+      // Instant.EPOCH, which revokes the token for the longest time that the tenant allows.
       tenant.access().revoke(id.toString(), client, Instant.EPOCH).orElseThrow();
     }
   }
@@ -386,8 +395,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     RecordKey key = key(family);
     ReadMark readMark = ReadMark.of(authorization);
     if (readMark != null && readMark.by == By.LOGOUT_HINT) {
-      // The authorization was rebuilt from a logout hint. Its login may still be active, so the
-      // login's other tokens must be removed too.
+      // This authorization is only a stub, built from the id_token_hint of a logout. The full
+      // authorization may still be stored, so load it and remove its tokens, too.
       Answer<StoredRecord> login = tenant.records().includingSuspended().get(key);
       Optional.ofNullable(read(login, By.ID, null)).ifPresent(this::remove);
     }
@@ -402,7 +411,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (authorization.getRefreshToken() != null) {
       steps.then(Step.revokeFamily(family, "removed"));
     } else if (authorization.getAccessToken() != null) {
-      // The OAuth client may already have been deleted.
+      // Revoking the access token requires its OAuth client's id, so skip the revocation if the
+      // client has been deleted.
       Optional.ofNullable(clients.findById(authorization.getRegisteredClientId()))
           .ifPresent(
               client -> revokeAccessToken(authorization.getAccessToken(), client.getClientId()));
@@ -499,8 +509,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   /**
-   * Hashes a value, with the secret if {@code isPeppered} is set. Only user codes need the secret,
-   * because they are guessable, but older releases used it for all values.
+   * Hashes a value for use as a record key. If {@code isPeppered} is true, the storage secret is
+   * mixed into the hash. Only the user codes of the device flow need that, because they are
+   * guessable, but older releases did it for all values.
    */
   private Digest digest(String value, boolean isPeppered) {
     return isPeppered ? secrets.get(0).digest(value) : Digest.of(value);
@@ -522,7 +533,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     OAuth2Authorization.Builder result = OAuth2Authorization.from(authorization);
     OAuth2Authorization.Token<OAuth2RefreshToken> newest = authorization.getRefreshToken();
     if (refreshToken != null && newest != null) {
-      // Spring expects the authorization to contain the presented token.
+      // Put the presented refresh token in place of the stored one, because Spring expects the
+      // authorization to contain the token that it looked up.
       OAuth2RefreshToken stored = newest.getToken();
       result.refreshToken(
           new OAuth2RefreshToken(refreshToken, stored.getIssuedAt(), stored.getExpiresAt()));
@@ -612,7 +624,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   /**
-   * Returns a token's lifetime. Spring resets it at each rotation, so it maps to an idle timeout.
+   * Returns the time from a token's issue to its expiry. Spring gives each rotated refresh token
+   * this full lifetime again, so it corresponds to the idle timeout of a Jeton family.
    */
   private static Duration lifetime(OAuth2Token token) {
     if (token.getExpiresAt() == null || token.getIssuedAt() == null) {

@@ -57,9 +57,10 @@ public final class JetonReplayCache implements Cache {
   }
 
   /**
-   * Returns the proof's {@code iat}, adjusted for the cluster. The cluster assumes that no proof is
-   * accepted more than a minute before its {@code iat}. If Spring's validator allows more clock
-   * skew, the time is moved back by the difference.
+   * Returns the time of issue to report to the cluster for a DPoP proof, normally its {@code iat}.
+   * The cluster assumes that a proof is never accepted more than a minute before that time. If
+   * Spring's validator allows more clock skew than a minute, the excess is subtracted from {@code
+   * iat}.
    */
   private static Instant issuedAt(CacheValue proof) {
     Duration excess = Duration.between(proof.getIssuedAt(), proof.getExpiresAt()).minus(CLOCK_SKEW);

@@ -40,16 +40,22 @@ record LogoutHint(
     Map<String, Object> claims) {
   static final String KIND = "spring:logout-hint";
 
-  /** How long a login's newest ID token is kept after all its tokens have expired. */
+  /**
+   * How long a login's newest ID token is still accepted as {@code id_token_hint} in a logout,
+   * after all tokens of the login have expired.
+   */
   static final Duration RETENTION_AFTER_LOGIN = Duration.ofDays(30);
 
   /**
-   * How long the logout hint for an ID token is kept after the token expires. The period is short,
-   * because every refresh stores another hint.
+   * How long an expired ID token is still accepted as {@code id_token_hint} in a logout. The period
+   * is short, because each ID token needs a record, and every refresh issues a new ID token.
    */
   static final Duration RETENTION_AFTER_TOKEN = Duration.ofDays(1);
 
-  /** Stores the hint for an authorization's ID token. {@code login} is the authorization's key. */
+  /**
+   * Returns a step that stores the data needed to accept an authorization's ID token as {@code
+   * id_token_hint} in a later logout. {@code login} is the key of the authorization's record.
+   */
   static Step<Long> put(
       Records records, OAuth2Authorization from, RecordKey login, Digest name, Instant expiresAt) {
     OidcIdToken token = from.getToken(OidcIdToken.class).getToken();
@@ -78,7 +84,10 @@ record LogoutHint(
         .map(text -> JsonMapper.shared().readValue(text, LogoutHint.class));
   }
 
-  /** Returns an authorization with only an expired ID token, which nothing but a logout accepts. */
+  /**
+   * Builds an authorization that contains nothing but the ID token, marked as expired. Spring
+   * accepts such an authorization only for a logout.
+   */
   OAuth2Authorization toAuthorization(RegisteredClient registered, String idToken) {
     return new ReadMark(ReadMark.By.LOGOUT_HINT, 0, 0, null, family)
         .addTo(OAuth2Authorization.withRegisteredClient(registered))

@@ -14,29 +14,46 @@ final class ReadMark implements Serializable {
   private static final String ATTRIBUTE = ReadMark.class.getName();
 
   /**
-   * The key by which the authorization was found, which determines the records that a save
-   * replaces.
+   * The kind of value by which an authorization was looked up. It determines which records are
+   * replaced when the authorization is saved.
    */
   enum By {
-    /** The authorization's id, or a single-use value such as a code or a state. */
+    /**
+     * The authorization was looked up by its id, or by a single-use value such as an authorization
+     * code or a {@code state}.
+     */
     ID,
-    /** An access token, which has a record of its own. */
+    /**
+     * The authorization was looked up by an access token. Each access token is stored in a separate
+     * record.
+     */
     ACCESS_TOKEN,
-    /** A refresh token, perhaps one that many callers present at once. */
+    /**
+     * The authorization was looked up by a refresh token, which many requests may present at once.
+     */
     REFRESH_TOKEN,
-    /** An ID token of which only a {@link LogoutHint} is left. */
+    /**
+     * The authorization was looked up by an ID token, and was rebuilt from that token's {@link
+     * LogoutHint}.
+     */
     LOGOUT_HINT
   }
 
   final By by;
 
-  /** The position of the read. */
+  /** The cluster's position at which the authorization was read. */
   final long position;
 
-  /** The record's version. Each save updates it, so that the authorization can be saved again. */
+  /**
+   * The version of the authorization's record. Each save updates this field, so that saving the
+   * same object again passes the version check.
+   */
   long version;
 
-  /** The refresh token that was presented, or else the newest one, or null. */
+  /**
+   * The refresh token by which the authorization was looked up. After any other lookup, it is the
+   * authorization's newest refresh token, or null if there is none.
+   */
   String refreshToken;
 
   /** Whether the authorization was stored with an access token. */

@@ -39,7 +39,8 @@ final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitiali
       fields.setPropertyValue("jwtDecoder", RevocationValidator.after(decoder, validator));
       providers++;
     } else if (bean.getClass().getSimpleName().equals("BearerTokenAuthenticationFilter")) {
-      // Compare by name, because applications without servlets can't load the filter's class.
+      // The filter is recognized by its class name instead of with instanceof, because applications
+      // without servlets can't load that class.
       filters++;
     }
     return bean;

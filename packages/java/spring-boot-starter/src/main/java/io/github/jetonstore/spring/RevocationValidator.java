@@ -31,8 +31,9 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
   private static final long ISSUED_AHEAD_S_MAX = 5;
 
   /**
-   * How many seconds after its expiry a token is still accepted. Spring would allow a minute, but
-   * the cluster forgets the token's revocation after this time.
+   * How many seconds after its expiry an access token is still accepted. Spring's default of a
+   * minute would be unsafe, because the cluster keeps a token's revocation only for this long after
+   * the expiry.
    */
   private static final long EXPIRED_S_MAX = 5;
 
@@ -142,8 +143,8 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
           && JWSObject.parse(token.getTokenValue()).getPayload().toJSONObject().get(claim)
               instanceof Double;
     } catch (ParseException e) {
-      // An encrypted payload can't be inspected, so assume a floating-point number and reject the
-      // token.
+      // The token is encrypted, so the claim's original JSON type is unknown. Assume that it was a
+      // floating-point number, which causes the token to be rejected.
       return true;
     }
   }

@@ -75,7 +75,7 @@ class AuthorizationFormatTest {
   }
 
   @Test
-  void writeFailsIfUserNameDoesNotSurviveRoundTrip() {
+  void serializingAnAuthorizationFailsIfTheUserNameCannotBeReadBack() {
     WithoutSetter user = new WithoutSetter();
     user.login = "alice";
     assertThatIllegalStateException()

@@ -47,7 +47,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void quickScenariosDifferFromSpringOnlyAsDocumented() throws Exception {
+  void starterDiffersFromSpringsOwnStorageOnlyAsDocumentedInQuickScenarios() throws Exception {
     Transcript expected = new Stories(serverWithoutStarter).runQuickScenarios();
     Map<String, String> documentedDifferences = Transcript.differencesInTheManual();
     documentedDifferences.keySet().retainAll(expected.situations());
@@ -125,7 +125,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void aDoubleClickOnTheConsentPageGivesOneLogin() throws Exception {
+  void submittingTheConsentFormTwiceAtOnceCreatesExactlyOneLogin() throws Exception {
     Login login = new Login(server, "grace", "asking");
     String[] form = {
       "client_id", "asking", "scope", "notes", "state", login.authorize().text("state")

@@ -196,7 +196,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void anAuthorizationIsUpdatedWhetherItWasReadOrNot() {
+  void saveUpdatesAnAuthorizationEvenIfItWasNotLoadedFromTheServiceFirst() {
     OAuth2Authorization first = authorization().attribute("state", random()).build();
     service.save(first);
     OAuth2Authorization second = OAuth2Authorization.from(first).attribute("step", "2").build();
@@ -212,7 +212,8 @@ class AuthorizationServiceTest {
   }
 
   /**
-   * Returns a copy that appears to have been read at version 1, as by a slow concurrent request.
+   * Returns a copy of the authorization that is marked as read at version 1. Saving the copy
+   * simulates a slow request that has missed later updates.
    */
   private static OAuth2Authorization asConcurrentlyRead(OAuth2Authorization read) {
     ReadMark mark = new ReadMark(ReadMark.By.ID, 0, 1, null, service.familyId(read));
@@ -256,7 +257,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void replacedIdTokenIsValidOnlyAsLogoutHint() {
+  void idTokenReplacedByARefreshIsAcceptedOnlyAsHintForALogout() {
     String first = random();
     String second = random();
     saveWithTokens(authorization(), first);
@@ -326,7 +327,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void removedAndLongLivedRevokedTokensAreDenied() {
+  void accessTokenIsDeniedAfterRemovalOrRevocationEvenIfItIsLongLived() {
     String removed = random();
     service.save(withAccessToken(removed, later));
     service.remove(service.findByToken(removed, null));
@@ -372,7 +373,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void usedRecordsMigrateToTheNewSecret() {
+  void recordsMigrateToTheNewStorageSecretWhenTheyAreUsed() {
     Pepper fresh = Pepper.of("the secret that replaces it");
     List<List<Pepper>> secrets = List.of(List.of(fresh), List.of(fresh, SECRET));
     List<JetonOAuth2AuthorizationService> services =
@@ -484,7 +485,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void aProofIsAcceptedOnce() {
+  void replayCacheAcceptsADpopProofOnlyOnceAcrossInstances() {
     JetonReplayCache cache = new JetonReplayCache(tenant);
     CacheValue proof = new CacheValue(now, now.plusSeconds(30), "thumbprint");
     assertNull(cache.putIfAbsent("a digest", proof));

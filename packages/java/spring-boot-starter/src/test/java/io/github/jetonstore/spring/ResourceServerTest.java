@@ -139,7 +139,7 @@ class ResourceServerTest {
   }
 
   @Test
-  void claimsAreCheckedExactlyAndOnce() throws Exception {
+  void ambiguousOrPostdatedClaimsAreRejectedAndRevocationIsCheckedOnlyOnce() throws Exception {
     try (ConfigurableApplicationContext api = start("boot")) {
       assertEquals(200, status(api, token("\"sub\":\"4242.0\"")));
       assertEquals(401, status(api, token("\"sub\":4242.0")));

@@ -60,10 +60,10 @@ class StoryServer {
     }
   }
 
-  /** A class that the application's mapper allows. */
+  /** A class that the test application's JSON mapper is allowed to deserialize. */
   public record Plan(String name) {}
 
-  /** A class that no mapper allows. */
+  /** A class that no JSON mapper in these tests is allowed to deserialize. */
   public record Badge(String name) {}
 
   private static final Map<String, Object> CLAIMS_BY_USER =
