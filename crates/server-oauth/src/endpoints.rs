@@ -202,8 +202,8 @@ async fn admit_request(
         Action::method("/oauth2/introspect").with_client_right(ClientRight::Introspect)
     };
 
-    // This only checks that the client may call the endpoint. The operations that the request
-    // causes are admitted and counted individually later.
+    // This only checks that the client may call the endpoint. Rate limits are applied later, to
+    // each operation that the request causes.
     let admission = &endpoints.dispatcher.services().admission;
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
 
@@ -217,8 +217,8 @@ async fn admit_request(
     Ok(ClientRequest { endpoints, caller, client, tenant, form, wants_signed, deadline })
 }
 
-/// Authenticates the client of a request. This node may lag, so it catches up before it refuses an
-/// unknown client.
+/// Authenticates the OAuth client of a request. If the client is unknown, this node first catches
+/// up with the leader and checks again, because the client may have just been created.
 async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> AuthResult {
     let UnauthenticatedRequest { endpoints, tenant, request, deadline, .. } = incoming;
     if let Some(assertion_jwt) = form.get("client_assertion") {
@@ -262,8 +262,10 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
 
     match check_credentials() {
         Err(error) if error.is_invalid_client() => {
-            // Wait at least `CATCH_UP_TIMEOUT`, even past the caller's deadline. Otherwise a caller
-            // could use a short deadline to abort the check without leaving an audit record.
+            // This node may not know the client yet, so catch up with the leader and check the
+            // credentials again. Allow at least `CATCH_UP_TIMEOUT`, even past the caller's
+            // deadline. Otherwise a caller could use a short deadline to abort the check without
+            // leaving an audit record.
             if let Err(failure) =
                 catch_up(node, deadline.max(Instant::now() + CATCH_UP_TIMEOUT)).await
             {
@@ -276,16 +278,17 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
     }
 }
 
-/// Applies the side effects of an authentication, and returns its result unchanged. A failure is
-/// audited and delayed. On success, the connection is marked as identified, unless the client is
-/// public.
+/// Records the outcome of authenticating a client, and returns `result` unchanged. A failure is
+/// written to the audit log, and its response is delayed. A success marks the connection's caller
+/// as identified, unless the client is a public client.
 async fn record_authentication(
     incoming: UnauthenticatedRequest<'_>,
     result: AuthResult,
 ) -> AuthResult {
     match &result {
         Err(error) if error.is_invalid_client() => audit_and_throttle_failure(incoming).await,
-        // A public client proves nothing about the caller, because anyone may know its id.
+        // Authenticating as a public client doesn't identify the caller, because anyone may know
+        // that client's id.
         Ok(client) if client.kind != oauth_client::OauthKind::Public => {
             access::caller(&incoming.request.extensions).remote.mark_identified();
         }

@@ -47,7 +47,8 @@ pub(crate) struct Channels {
     mailboxes: Mutex<BTreeMap<u64, Arc<Mailbox>>>,
     /// The bytes of all messages that have not been sent to their subscribers yet.
     backlog: Backlog,
-    /// The part of `backlog` that has not reached a mailbox yet.
+    /// The bytes of the messages that still wait to be distributed to the subscribers' own queues.
+    /// They are also counted in `backlog`.
     queued: Backlog,
     /// The sequence number of the most recently queued message.
     last_message: AtomicU64,
@@ -138,8 +139,8 @@ impl Channels {
             {}
 
             if work > Work(Work::STEP.0 / 16) {
-                // Sleep for about as long as the work took, so that other tasks can use the thread.
-                // A unit of work takes about a nanosecond.
+                // Sleep for about as long as matching and delivering the messages took, so that
+                // other tasks can use the thread. One unit of `work` takes about a nanosecond.
                 tokio::time::sleep(Duration::from_nanos(std::mem::take(&mut work).0)).await;
             }
         }
@@ -167,8 +168,9 @@ impl Channels {
             [&tenant_channels.queued, &self.queued].map(|backlog| backlog.add(message.bytes()));
         tenant_channels.last_queued.store(number, Ordering::SeqCst);
 
-        // While the node is over capacity, each tenant's limit shrinks to 1/32. Only tenants whose
-        // delivery keeps up stay below it.
+        // While too many bytes are queued on the whole node, shrink each tenant's queue limit to
+        // 1/32. A tenant whose messages are delivered promptly stays below even that limit, so only
+        // lagging tenants are affected.
         let divisor = if self.queued.bytes() > NODE_BYTES_MAX { 32 } else { 1 };
         let fits = tenant_channels.queued.bytes() <= QUEUE_BYTES_MAX / divisor;
         if !fits || tenant_channels.queue.send((message, share)).is_err() {
@@ -225,7 +227,8 @@ impl Subscriber {
         if kind == TopicKind::Shard { shards } else { channels + patterns }
     }
 
-    /// Subscribes to a topic, starting with the next entry that this node applies.
+    /// Subscribes to a channel or pattern. The subscriber receives the messages of all log entries
+    /// that this node applies from now on.
     pub(crate) fn subscribe(&mut self, kind: TopicKind, name: &[u8]) -> Result<(), RedisError> {
         if self.topics(kind).contains(name) {
             return Ok(());
@@ -242,8 +245,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Waits until the subscriber's mailbox has received the messages of all entries that this node
-    /// has applied, or is closed.
+    /// Waits until all messages from the log entries that this node has applied are queued for this
+    /// subscriber, or until the subscriber is disconnected.
     pub(crate) async fn flush(&self) {
         let last = self.tenant_channels.last_queued.load(Ordering::SeqCst);
         let mut delivered = self.tenant_channels.last_delivered.subscribe();

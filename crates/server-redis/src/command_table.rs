@@ -104,7 +104,7 @@ pub(crate) fn is_redis_command(name: &str) -> bool {
     metric_label(name) != "other" || unsupported_reason(name).is_some()
 }
 
-/// Returns the error for a command that scripts can't call here.
+/// Returns the error for a Redis command that Jeton doesn't allow inside Lua scripts.
 pub(crate) fn not_allowed_in_script(name: &str) -> RedisError {
     let explanation = unsupported_reason(name)
         .map(|(_, explanation)| format!(": {explanation}"))

@@ -59,7 +59,7 @@ const CONNECTION_SLOT_TIMEOUT: Duration = Duration::from_millis(400);
 const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached: use another node";
 /// The error for a client that must log in first.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
-/// Maximum requests per batch.
+/// The maximum number of pipelined requests that a connection parses before it runs them.
 const BATCH_REQUESTS_MAX: usize = 1_000;
 /// The size of one read from the socket, in bytes.
 const READ_BYTES: usize = 16 * 1024;
@@ -92,8 +92,8 @@ pub(super) struct Session {
     pub(super) disconnect: DisconnectFlag,
     /// When the current requests were read.
     received_at: Instant,
-    /// Permits for pipelined scripts that were admitted but have not run yet. They are kept so that
-    /// no script counts twice towards the rate limits.
+    /// The permits of pipelined scripts that have passed the rate limits, but have not run yet. The
+    /// next batch reuses these permits, so that no script counts twice towards the limits.
     pending_permits: Vec<Permit>,
     /// The connection's subscriptions, if any.
     subscriber: Option<Subscriber>,
@@ -150,8 +150,8 @@ impl Session {
 
         let mut parser = RequestParser::default();
         let mut buffer = BytesMut::new();
-        // Counts the input buffer towards the memory limit. The claim grows to the size of the
-        // largest incomplete request.
+        // Counts the input buffer towards the node's limit on memory held by connections. The
+        // reservation grows to the size of the largest partially received request.
         let mut input_memory = self.server.pinned.claim(None);
         let mut closed = pin!(closing.wait_for(|closing| *closing));
 
@@ -178,8 +178,9 @@ impl Session {
 
             // No request is complete: wait for more input, a Pub/Sub message, or shutdown.
             if batch.is_empty() && fatal_error.is_none() {
-                // Allocate a new buffer only when little capacity is left. Any argument that is
-                // still referenced keeps its whole buffer in memory.
+                // Allocate a new read buffer only when the current one is nearly full. Parsed
+                // arguments are slices of their buffer, so each old buffer stays in memory as long
+                // as any of its arguments does.
                 if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
                     buffer.reserve(READ_BYTES);
                 }
@@ -224,8 +225,9 @@ impl Session {
         }
     }
 
-    /// Returns whether the connection is within the connection limit, so that `requests` may run.
-    /// Without access control, any complete request first marks the connection as identified.
+    /// Returns whether this connection is within the node's connection limit, so that `requests`
+    /// may run. The limit favours callers that have identified themselves. Without access control,
+    /// sending any complete request counts as identification.
     fn is_within_limit(&self, requests: &[Request]) -> bool {
         if !self.server.access.is_enabled() && !requests.is_empty() {
             self.slot.remote.mark_identified();
@@ -353,8 +355,9 @@ impl Session {
         }
 
         self.should_close |= disconnect.has_stopped_script();
-        // The read-ahead buffer is full, so EOF can't be seen. Flush the replies now, because a
-        // failed write also reveals a disconnect.
+        // The read-ahead buffer is full, so the node has stopped reading, and would not notice if
+        // the client disconnected. Flush the replies now, because a failed write also reveals a
+        // disconnect.
         if buffer.len() >= READ_AHEAD_BYTES {
             out.send().await?;
         }
@@ -396,8 +399,8 @@ impl Session {
         };
 
         if name == "watch" && self.transaction.is_none() && result.is_err() {
-            // `WATCH` failed, but the client may already have pipelined its transaction. Make that
-            // transaction abort instead of running unguarded.
+            // `WATCH` failed, but the client may already have pipelined its transaction. Make
+            // `EXEC` fail, so that the transaction doesn't run without its keys being watched.
             self.watched.is_changed = true;
         }
 
@@ -462,12 +465,13 @@ impl Session {
                 catch_up(&node, deadline).await.map_err(failure_to_error)?;
             }
 
-            // An unknown user gets the default tenant, because connection URLs may still contain
-            // the credentials of a former Redis server.
+            // If the Redis user name is not the name of a tenant, use the default tenant. An app's
+            // connection URL may still contain the user name of the Redis server that Jeton has
+            // replaced.
             let existing = read_state(&node, |rows, _| {
                 let Some(id) = requested else { return Ok(None) };
-                // A deleted tenant counts as existing, so that its apps don't fall back to the
-                // default tenant.
+                // Treat a deleted tenant as existing. Otherwise the apps that still log in with its
+                // name would silently use the default tenant's keys.
                 let was_deleted = jeton_core::read::was_deleted(rows, &id)?;
                 Ok((was_deleted || jeton_core::read::tenant(rows, &id)?.is_some()).then_some(id))
             });

@@ -73,8 +73,8 @@ async fn detect_and_serve(
         // A client certificate identifies the caller even before its first request.
         server.access.recognize(&Caller::with_key(b"", &slot.remote));
 
-        // Without access control, let the connection idle until its first byte. A pooled Redis
-        // connection needs no `AUTH` then, and may send nothing for a long time.
+        // Without access control, don't time out a connection that has sent nothing yet. A Redis
+        // client then needs no `AUTH`, so a connection in its pool may stay silent for a long time.
         slot.probation().set_idle(!server.access.is_enabled());
         let first = connection.read_u8().await?;
         slot.probation().set_idle(false);
@@ -93,8 +93,9 @@ async fn detect_and_serve(
         Ok(true) => tokio::select! {
             biased;
             () = Box::pin(Session::new(server, &connection).run(connection, closing)) => {}
-            // Watch for the connection being closed here, because the session doesn't poll it
-            // during a delay, such as after a wrong password.
+            // The node may decide to close a connection whose client has not logged in. Wait for
+            // that here, because `run` doesn't notice it while sleeping, such as after a wrong
+            // password.
             () = slot.probation().closed() => {}
         },
         Ok(false) => {

@@ -32,7 +32,8 @@ pub(crate) fn failure_to_error(failure: Failure) -> RedisError {
 /// Converts a refusal by the state machine to a Redis error.
 pub(crate) fn refusal_to_error(tenant: &TenantId, refusal: &Refusal) -> RedisError {
     RedisError::new(&match refusal {
-        // The work budget is the only limit for which the state machine refuses a whole `RunKeys`.
+        // This limit must be the work budget, because no other limit makes the state machine refuse
+        // a whole batch of Redis commands (`RunKeys`).
         Refusal::LimitReached { .. } => return RedisError::TooCostly,
         Refusal::TenantUnknown => format!(
             "ERR there is no tenant {tenant}: create it with `jeton tenant create {tenant}`, or \

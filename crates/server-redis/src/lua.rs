@@ -37,7 +37,8 @@ pub(crate) use budget::{DisconnectFlag, SLOW_SCRIPT_THRESHOLD, ScriptBudget, thr
 /// The number of Lua instructions between budget checks. It is small, because a single instruction
 /// can compare megabytes, and a dozen instructions can build such long strings.
 const BUDGET_CHECK_INTERVAL: u32 = 8;
-/// The base cost of a command in steps, excluding its arguments and reply.
+/// The number of steps that each Redis command costs a script's budget, in addition to the cost of
+/// copying its arguments and reply.
 const COMMAND_STEPS: usize = 200;
 /// If Lua uses more memory than this, garbage is collected before the next script of a transaction
 /// runs.
@@ -64,7 +65,7 @@ pub(crate) fn sha1(text: &[u8]) -> String {
     hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref())
 }
 
-/// A Lua state in which the scripts of one job run.
+/// A Lua interpreter that runs either one script, or all scripts of one transaction.
 pub(crate) struct Interpreter {
     globals: Table,
     /// The read-only view of `globals` that scripts use.
@@ -103,15 +104,17 @@ impl Interpreter {
         Ok(Self { globals, environment, compiled, pcall, budget, lua })
     }
 
-    /// Runs a script, and returns its reply. If [`ScriptBudget::refusal`] is set afterwards, the
-    /// caller must use that refusal instead of the reply.
+    /// Runs a script, and returns its reply. If the script exceeded a resource limit,
+    /// [`ScriptBudget::refusal`] afterwards returns the error, which the caller must use instead of
+    /// the reply.
     pub(crate) fn run(&self, script: &Script) -> RedisAnswer {
         self.interpret(script).unwrap_or_else(|error| {
             if errors::is_out_of_memory(&error) {
                 self.budget.exceed_memory();
             }
             let text = error.to_string();
-            // A failure can be ignored, because the budget records it as its refusal.
+            // If the error text exceeds the limit on reply bytes, the budget remembers that, and
+            // the caller reports it. So the result can be ignored here.
             let _ = self.budget.charge_reply(text.len());
             error_reply(text.trim_start_matches("runtime error: "))
         })

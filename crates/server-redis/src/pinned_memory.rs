@@ -1,11 +1,11 @@
 //! Limits "pinned" memory, which a client can keep allocated for a long time: incomplete requests,
 //! open transactions, watched keys, subscriptions, and waiting scripts with their replies. Each
-//! such use holds a [`Claim`].
+//! such use holds a [`PinnedMemoryReservation`], also called a claim.
 //!
-//! Each use has its own limit, but a tenant can have thousands of connections, so large claims also
-//! count towards a node-wide limit. A tenant may use at most half of the memory that other tenants
-//! leave free, so some always remains for the next tenant. Small claims are never refused, because
-//! `connections_max` bounds their total.
+//! Each use has its own limit, but a tenant can have thousands of connections, so large
+//! reservations also count towards a node-wide limit. A tenant may use at most half of the memory
+//! that other tenants leave free, so some always remains for the next tenant. Small reservations
+//! are never refused, because `connections_max` bounds their total.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use parking_lot::Mutex;
 /// Maximum pinned bytes per node. On a node with little memory the limit is lower, down to a
 /// quarter of this value.
 const PINNED_BYTES_MAX: usize = 256 << 20;
-/// Claims up to this size are not counted.
+/// Memory reservations up to this size always succeed, and don't count towards the node's limit.
 const SMALL_CLAIM_BYTES: usize = 16 * 1024;
 
-/// Tracks how much memory each tenant's connections have pinned on this node.
+/// Tracks the memory that each tenant's Redis connections keep allocated on this node, such as for
+/// open transactions and subscriptions.
 pub(crate) struct PinnedMemory {
     bytes_max: usize,
     usage: Mutex<MemoryUsage>,
@@ -34,7 +35,8 @@ struct MemoryUsage {
     bytes: usize,
 }
 
-/// A reservation of pinned memory. Dropping it releases the bytes.
+/// Counts memory that a connection keeps allocated towards the node's limit. Dropping the
+/// reservation releases the bytes.
 pub(crate) struct Claim {
     pinned: Arc<PinnedMemory>,
     tenant: Option<TenantId>,
@@ -48,7 +50,7 @@ impl PinnedMemory {
         Arc::new(Self { bytes_max, usage: Mutex::default() })
     }
 
-    /// Creates an empty claim.
+    /// Creates a memory reservation of zero bytes for `tenant`, which can grow later.
     pub(crate) fn claim(self: &Arc<Self>, tenant: Option<&TenantId>) -> Claim {
         Claim { pinned: Arc::clone(self), tenant: tenant.cloned(), bytes: 0 }
     }
@@ -91,8 +93,8 @@ impl Claim {
         usage.charge(&self.tenant, self.bytes);
     }
 
-    /// Sets the claim's size to `bytes`, and assigns it to `tenant`. If that would exceed the
-    /// tenant's share, fails and leaves the claim unchanged.
+    /// Sets the reservation's size to `bytes`, and assigns it to `tenant`. Fails, and changes
+    /// nothing, if the tenant would then exceed its share of the node's memory limit.
     pub(crate) fn resize(
         &mut self,
         tenant: Option<&TenantId>,
@@ -103,7 +105,8 @@ impl Claim {
             let mut usage = self.pinned.usage.lock();
             usage.release(&self.tenant, self.bytes);
 
-            // After the change, the tenant's total must not exceed the memory that is still free.
+            // A tenant may use at most half of the memory that other tenants leave free. In other
+            // words, its new total must not exceed the memory that would remain free.
             let tenant_bytes = usage.by_tenant.get(&tenant).copied().unwrap_or_default();
             if bytes > SMALL_CLAIM_BYTES
                 && tenant_bytes + usage.bytes + 2 * bytes > self.pinned.bytes_max
@@ -157,7 +160,8 @@ mod tests {
         };
         let fill = |name| std::iter::from_fn(|| claim(name, 1 << 20).ok()).collect::<Vec<_>>();
 
-        // Of 256 MiB, the first tenant gets half, and the second gets half of the rest.
+        // The limit is 256 MiB. The first tenant can reserve half of it, and the second tenant half
+        // of the remainder.
         let first = fill("first");
         let mut second = fill("second");
         assert_eq!((first.len(), second.len()), (128, 64));

@@ -1,4 +1,4 @@
-//! Proposes commands on keys as one entry.
+//! Proposes a batch of Redis commands to the cluster as one log entry.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
@@ -21,10 +21,12 @@ use crate::session_subjects::SessionSubjects;
 pub(crate) const METHOD: &str = "/redis";
 /// Timeout for one command.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay before retrying a command that was not proposed.
+/// The delay before retrying a command that could not be proposed because a new cluster has not
+/// agreed on its level yet.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// The replies of commands that ran together, or `None` if a guard failed.
+/// The replies of Redis commands that ran together. `Ok(None)` means that no command ran, because a
+/// key that had to stay unchanged, such as a watched key, had changed.
 pub(crate) type GuardedResult = Result<Option<Vec<RedisAnswer>>, RedisError>;
 
 /// Proposes `run` as a log entry, and returns its replies. Retries while a new cluster has not yet
@@ -69,9 +71,9 @@ pub(crate) async fn propose(
     }
 }
 
-/// Fails if this node may have been stalled for a whole [`COMMAND_TIMEOUT`] since it received the
-/// request, because the client may have given up by now. Time spent on earlier commands of the
-/// pipeline doesn't count.
+/// Fails if this node may have been frozen for a whole [`COMMAND_TIMEOUT`] since it received the
+/// request. The client may have given up by then, so the command must no longer run. Time spent
+/// running the pipeline's earlier commands doesn't count as frozen.
 pub(crate) fn check_not_stalled(node: &Node, received: Instant) -> Result<(), RedisError> {
     deadline::for_write(node, received, Instant::now() + COMMAND_TIMEOUT)
         .map(drop)
@@ -89,9 +91,10 @@ fn into_replies(services: &Services, tenant: &TenantId, reply: Reply) -> Guarded
     }
 }
 
-/// Returns the cluster's level for running key commands. If the level is unknown, or too old to
-/// support keys, returns the newest level that this node knows. A proposal then waits for the
-/// cluster's level to rise, or is refused.
+/// Returns the level that decides which Redis commands are supported, which is normally the
+/// cluster's level. If that level is unreadable, or predates Redis keys, returns the highest level
+/// that this node supports. Proposing a command then waits for the cluster's level to rise, or
+/// fails.
 pub(crate) fn level(node: &Node) -> Level {
     let in_force = node.view(|rows, _| level::in_force(rows)).ok();
     in_force.filter(|level| *level >= Level::OF_KEYS).unwrap_or(Level::KNOWN)

@@ -81,9 +81,10 @@ pub(crate) struct Job {
     guards: Vec<RedisKeyGuard>,
     disconnect: DisconnectFlag,
     permit: Permit,
-    /// The job is refused if it has not started by this time.
+    /// If the script or transaction is still queued at this time, it fails with a timeout error.
     deadline: Instant,
-    /// For a relayed job, the term in which this node received it as the leader.
+    /// If another node forwarded this job, the Raft term in which this node received it as the
+    /// leader.
     relay_term: Option<u64>,
 }
 
@@ -98,9 +99,9 @@ impl Job {
         Self { items, guards, disconnect, permit, deadline, relay_term: None }
     }
 
-    /// Returns whether this is a relayed job, and this node is no longer the leader of the term in
-    /// which it received the job. Such a job must not run, because its sender may have given up on
-    /// it.
+    /// Returns whether another node forwarded this job to this node as the leader, and this node
+    /// has lost leadership since. Such a job must not run, because the forwarding node may have
+    /// given up on it.
     fn is_outdated(&self, node: &Node) -> bool {
         self.relay_term.is_some_and(|term| node.leader_term() != Some(term))
     }
@@ -120,14 +121,15 @@ impl Job {
 struct QueuedJobs {
     /// The jobs in order; never empty.
     jobs: Vec<Arc<Job>>,
-    /// Whether the jobs may still be relayed to the leader.
+    /// Whether these scripts may still be forwarded to the leader instead of running on this node.
     may_relay: bool,
-    /// Sends back the results of the leading jobs that have run. An empty list tells the connection
-    /// to schedule the jobs again.
+    /// Sends the results back to the connection. If only the first few of `jobs` have run, there
+    /// are fewer results than jobs. An empty list asks the connection to queue all jobs again.
     result_sender: oneshot::Sender<Vec<GuardedResult>>,
 }
 
-/// Identifies a job queue by tenant, database and first key.
+/// Identifies a queue of scripts by their tenant, their database number, and the first Redis key
+/// that they declare.
 type QueueKey = (TenantId, u8, Bytes);
 
 /// The script state that all connections share: the source cache, the job queues and the threads.
@@ -136,7 +138,8 @@ pub(crate) struct Scripts {
     subjects: Arc<SessionSubjects>,
     channels: Arc<Channels>,
     pub(crate) cache: Mutex<ScriptCache>,
-    /// The job queue of each key. An entry exists as long as its worker runs.
+    /// The scripts that wait to run, grouped by the first Redis key that they declare. A queue
+    /// exists only while a worker task is processing it.
     queues: Mutex<HashMap<QueueKey, VecDeque<QueuedJobs>>>,
     contended: ContendedKeys,
     threads: ScriptThreads,
@@ -159,9 +162,10 @@ impl Scripts {
         })
     }
 
-    /// Runs the first of a connection's jobs after earlier jobs on the same key, together with as
-    /// many of the following jobs as can share its log entry. Returns one result for each job that
-    /// ran, and always at least one. A result of `Ok(None)` means that a guard failed.
+    /// Runs a connection's pipelined scripts or transactions (`jobs`). The first job waits for
+    /// earlier jobs on the same Redis key, and then runs with as many following jobs as can share
+    /// its log entry. Returns one result for each job that ran, and always at least one. `Ok(None)`
+    /// means that a key that the job watched had changed.
     pub(crate) async fn run(
         self: &Arc<Self>,
         services: &Arc<Services>,
@@ -184,8 +188,9 @@ impl Scripts {
             return Vec::new();
         };
 
-        // Stop at the first job whose key is different and is either contended or has its own
-        // queue. It would conflict with the other jobs on that key.
+        // A job on a different Redis key may join this batch only if that key has had no recent
+        // conflict, and no other jobs are queued for it. Otherwise the batch would conflict with
+        // the other writers of that key.
         let may_join = |job: &Job| {
             let job_key = (tenant.clone(), db, job.first_key());
             job_key == queue_key
@@ -211,7 +216,8 @@ impl Scripts {
                 QueuedJobs { jobs: jobs.clone(), may_relay, result_sender },
             );
             match receiver.await {
-                // The worker asks for rescheduling. Retry with only the jobs on this queue's key.
+                // An empty list means that the jobs must be queued again after a conflict. This
+                // time, queue only the jobs whose first key is this queue's key.
                 Ok(results) if results.is_empty() && !jobs[0].is_outdated(&services.node) => {
                     jobs.truncate(same_key_count)
                 }

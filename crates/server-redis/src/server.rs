@@ -32,7 +32,7 @@ pub(crate) const FULL_SCANS_MAX: u32 = 2;
 pub struct RedisServer {
     progress: Arc<StartProgress>,
     pub(crate) access: Arc<Access>,
-    /// Set when the node has started.
+    /// The node's services. Unset until the node has started.
     pub(crate) services: OnceLock<Arc<Services>>,
     /// Becomes `true` when the server shuts down and all connections must close.
     pub(crate) closing: watch::Receiver<bool>,
@@ -85,7 +85,7 @@ impl RedisServer {
 
     /// Provides the services of the started node, so that commands on keys can be served.
     pub fn open(&self, services: Arc<Services>) {
-        // `set` can't fail: this is the only writer.
+        // No other code sets `services`, so `set` can't fail.
         let _ = self.services.set(services);
     }
 

@@ -36,15 +36,17 @@ impl SessionSubjects {
         self.0.iter().any(|(_, rule)| rule.closes_names && name.starts_with(rule.prefix.as_bytes()))
     }
 
-    /// Attaches the tenant's rules to a command, in the form that the cluster level supports.
+    /// Adds the tenant's `redis_subjects` rules to `run`, so that the written keys are linked to
+    /// their users. Uses only the features that the cluster's level supports.
     pub(crate) fn attach_rules(&self, run: &mut RunKeys, node: &Node, tenant: &TenantId) {
         let mut rules = self.rules_for(tenant);
         if rules.is_empty() {
             return;
         }
 
-        // If the cluster level can't be read, assume the newest one. That is safe, because a
-        // cluster at a lower level refuses a command that carries rules.
+        // If the cluster's level can't be read, assume the highest level that this node supports. A
+        // wrong guess is harmless, because a cluster at a lower level refuses a command that
+        // carries `redis_subjects` rules.
         let level = node.view(|rows, _| level::in_force(rows)).unwrap_or(Level::KNOWN);
         for rule in &mut rules {
             rule.closes_names &= level >= Level::OF_CLOSED_NAMES;
@@ -58,8 +60,9 @@ impl SessionSubjects {
     }
 }
 
-/// Finds the owner in each value that the commands write, and adds it to `run.owners`. The
-/// receiving node does this during an upgrade, because older members can't parse values.
+/// Finds the user named in each value that the commands write, and adds that user to `run.owners`.
+/// Normally the state machine does this. During an upgrade, the node that received the commands
+/// does it instead, because older members can't parse the values.
 fn resolve_owners(run: &mut RunKeys, rules: &[OwnerRule]) {
     let budget = Budget::new(Work::UNLIMITED);
     for (name, value) in run.steps.iter().flat_map(written_values) {

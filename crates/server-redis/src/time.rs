@@ -7,16 +7,19 @@ use jeton_core::reply::RedisAnswer;
 
 /// The latest time that this process has returned, in microseconds.
 static LATEST_MICROS: AtomicU64 = AtomicU64::new(0);
-/// How far the returned time may run ahead of the cluster clock, in microseconds.
+/// How far the reply to `TIME` may run ahead of the cluster's clock in order to stay unique, in
+/// microseconds.
 const CLOCK_LEAD_MICROS_MAX: u64 = 1_000_000;
 
-/// Returns an increasing timestamp in microseconds. Rate limiters use it as a request id, since
-/// Redis never returns the same time to two scripts.
+/// Returns the time in microseconds, adjusted so that successive calls return different values.
+/// Rate-limiting scripts use the result of `TIME` as a unique id, because Redis never returns the
+/// same time to two scripts.
 pub(crate) fn unique_micros(now: UnixMs) -> u64 {
     let now = now.0 * 1_000;
     let next = |latest: u64| match latest {
-        // Add a microsecond to keep the result unique. If the latest result is too far ahead, the
-        // clock was set back, so the next arm restarts from the clock.
+        // The clock has not passed the previous result, so add a microsecond to keep results
+        // unique. If the previous result is far ahead, the clock must have been set back, and the
+        // next match arm returns the clock's time.
         ahead if (now..now + CLOCK_LEAD_MICROS_MAX).contains(&ahead) => ahead + 1,
         _ => now,
     };

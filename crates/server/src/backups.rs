@@ -49,16 +49,17 @@ pub(crate) use settings::BackupSettings;
 
 /// How often a node checks whether it is the leader, and whether a backup round is due.
 const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The default interval between rounds.
+/// How often the leader normally checks the stored backups, and creates or deletes backups as
+/// needed. One such pass is called a round.
 const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a backup is restored as a trial.
 const TRIAL_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The delay after a failed trial restore, and the maximum backoff after damaged uploads.
 const FAILURE_BACKOFF_MAX: Duration = Duration::from_secs(3600);
-/// A step that deletes or reads several backups gives up after this many of them have failed.
+/// Deleting or reading a series of backups stops once this many of the backups have failed.
 const FAILURES_MAX: usize = 3;
-/// The maximum number of backups whose key is checked in one round. A check is expensive, because
-/// it may have to derive a key from the passphrase.
+/// The maximum number of stored backups for which one pass checks that this node has the decryption
+/// key. A check is expensive, because it may have to derive a key from the passphrase.
 const KEY_CHECKS_MAX: usize = 8;
 
 /// The error message of a failed step.
@@ -81,8 +82,8 @@ pub(crate) struct Backups {
     inventory: Inventory,
     /// The time when the next trial restore is due, and the result of the previous trial restore.
     trial: (Instant, Result<(), BackupError>),
-    /// The delay between rounds. It doubles after each corrupt upload, so that retries don't fill a
-    /// bucket that retains every uploaded object.
+    /// The delay until the leader next checks whether a backup is needed. It doubles after each
+    /// corrupt upload, so that retries don't fill a bucket that retains every uploaded object.
     round_delay: Duration,
 }
 
@@ -203,14 +204,15 @@ impl Backups {
 
             match self.read_back(node, name).await? {
                 finding if finding.opens_with_current_key() => return Ok(name),
-                // An operator would restore the newest backup. This one is corrupt, so create a
-                // newer one even if an older one is intact.
+                // This backup is corrupt. Create a new backup even if an older one is intact,
+                // because an operator would pick the newest backup for a restore.
                 Finding::Damaged { .. } => break,
                 _ => {}
             }
         }
 
-        // Names contain the time, so wait until the clock yields a name that is not taken.
+        // A backup's name contains its start time in whole seconds. If that name is taken, wait for
+        // the clock to advance.
         let mut name = BackupName::new(node.cluster(), SystemClock.wall());
         while self.inventory.finding(name).is_some() {
             sleep(SCHEDULE_POLL_INTERVAL).await;
@@ -218,8 +220,9 @@ impl Backups {
         }
 
         let finding = self.archive.add(node, name, &self.keys).await?;
-        // List again to learn the new backup's version. Otherwise the next round would treat the
-        // backup as changed, and read it again.
+        // List the backups again to record the new backup's version, which includes its size and
+        // modification time. Otherwise the next listing would make the backup look overwritten, and
+        // it would be verified again.
         if let Ok(listed) = self.archive.list(name.cluster).await {
             self.inventory.update(listed);
         }
@@ -306,7 +309,8 @@ impl Backups {
             (next_trial_at, result.map_err(|reason| format!("{name} can't be restored: {reason}")));
     }
 
-    /// Checks that this node has the keys of the backups that it has not read yet.
+    /// For the stored backups that this node has not read yet, checks that it has the keys to
+    /// decrypt them.
     async fn check_keys(&mut self) {
         for name in self.inventory.unread().into_iter().take(KEY_CHECKS_MAX) {
             let finding = self.archive.check_key(name, &self.keys).await;
@@ -328,7 +332,8 @@ impl Backups {
 
     /// Updates the backup metrics and the reported problems after a round.
     fn report_round(&self, failure: Option<BackupError>) {
-        // While rounds fail, the storage may have lost backups, so old verifications expire.
+        // After a failure, the storage may have lost backups unnoticed. In that case, count a
+        // backup as intact only if it was verified recently.
         let max_age = match failure {
             Some(_) => 2 * Duration::from_millis(self.interval.0).max(ROUND_INTERVAL),
             None => Duration::MAX,

@@ -23,15 +23,16 @@ use crate::metrics::WatchMetrics;
 
 /// The maximum number of entries in a feed's shared cache. Older entries are read from the state.
 const TAIL_ENTRIES_MAX: usize = 4_096;
-/// The maximum number of entries read in one view of the state, during which no command is applied.
+/// The maximum number of feed entries that one read of the state returns. The node can't apply
+/// commands during such a read.
 const ROWS_PER_STEP: usize = 64;
 
 /// All feeds that are watched on this node.
 #[derive(Default)]
 pub struct Feeds {
     feeds: Mutex<HashMap<TenantId, Weak<Feed>>>,
-    /// The tenants whose watchers must be woken once the commands that are being applied become
-    /// visible.
+    /// The tenants whose revocation feeds get new entries from the commands being applied. Their
+    /// watchers are woken once readers can see those entries.
     touched: Mutex<Vec<TenantId>>,
 }
 
@@ -47,7 +48,8 @@ pub struct Feed {
 /// A cache of a feed's newest entries, shared by all its watchers.
 struct Tail {
     entries: VecDeque<Arc<FeedEntry>>,
-    /// `entries` contains everything after this position, up to `read_to`.
+    /// The start of the cached range: `entries` holds every feed entry after this position, up to
+    /// `read_to`.
     from: Position,
     read_to: Position,
     /// The cluster's clock at the last read.
@@ -94,8 +96,9 @@ impl Feeds {
         Ok(feed)
     }
 
-    /// If the event adds an entry to its tenant's feed, remembers the tenant for `wake_touched`.
-    /// Watchers can't be woken yet, because the entry is not visible to readers.
+    /// If `event` adds an entry to its tenant's revocation feed, remembers the tenant so that
+    /// `wake_touched` later wakes its watchers. Waking them now would be too early, because readers
+    /// can't see the entry yet.
     pub(crate) fn touch(&self, event: &Event) {
         if Change::is_in(event.family, &event.kind) {
             let mut touched = self.touched.lock();
@@ -105,7 +108,8 @@ impl Feeds {
         }
     }
 
-    /// Wakes the watchers of all touched feeds, whose new entries are now visible.
+    /// Wakes the watchers of the tenants that [`Self::touch`] has recorded. Call this once readers
+    /// can see the new feed entries.
     pub(crate) fn wake_touched(&self) {
         let touched = std::mem::take(&mut *self.touched.lock());
         touched.iter().for_each(|tenant| self.wake(tenant));
@@ -130,9 +134,9 @@ impl Feed {
         self.wakes.subscribe()
     }
 
-    /// Returns the entries that follow a watcher's cursor, or why there are none. The cursor
-    /// consists of the position `after` and its time `cursor_time`. The shared cache is refreshed
-    /// if it is older than `min_position`.
+    /// Returns the feed entries after the position `after`, or the reason why there are none.
+    /// `cursor_time` is the cluster's time at `after`. First refreshes the shared cache of entries
+    /// if it doesn't reach `min_position` yet.
     pub fn next(
         &self,
         node: &Node,
@@ -175,7 +179,8 @@ impl Feed {
         })
     }
 
-    /// Reads rows for a watcher that is behind the shared tail.
+    /// Reads feed entries directly from the state, for a watcher that needs older entries than the
+    /// shared cache holds.
     fn read_behind_tail(
         &self,
         node: &Node,
@@ -184,8 +189,8 @@ impl Feed {
     ) -> Result<FeedStep, TablesError> {
         let (entries, position, clock) = self.read_rows(node, after)?;
 
-        // Check for compaction only after the read, because entries could be removed between an
-        // earlier check and the read.
+        // Check whether entries that the watcher needs have already been removed from the feed.
+        // This check must follow the read, or entries could be removed unnoticed between the two.
         if !clock.reaches_back_to(after, cursor_time) {
             return Ok(FeedStep::Compacted);
         }

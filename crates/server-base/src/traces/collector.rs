@@ -29,7 +29,8 @@ pub struct Collector {
     pub(super) timeout: Duration,
     /// How often spans are sent.
     pub(super) export_interval: Duration,
-    /// Resource attributes, which override the node's defaults.
+    /// OpenTelemetry resource attributes, such as `service.name`. They override the attributes that
+    /// the node sets by default.
     pub(super) resource: BTreeMap<String, String>,
 }
 
@@ -57,7 +58,7 @@ impl Collector {
             let value = environment(name)?.trim().to_owned();
             (!value.is_empty()).then(|| (name.to_owned(), value))
         };
-        // A variable for traces takes precedence over the general one.
+        // `OTEL_EXPORTER_OTLP_TRACES_<name>` takes precedence over `OTEL_EXPORTER_OTLP_<name>`.
         let otlp_option = |name: &str| {
             variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
                 .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
@@ -104,7 +105,8 @@ fn parse_endpoint((name, url): Variable, protocol: Option<Variable>) -> Result<U
         return Err(format!("{name} must be http/json, with the collector's port for HTTP (4318)"));
     }
 
-    // The variable for traces holds a complete URL, and the general variable only a base URL.
+    // `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` holds a complete URL. `OTEL_EXPORTER_OTLP_ENDPOINT`
+    // holds only a base URL, to which the path for traces is appended.
     let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
     let full_url = if name.contains("TRACES") {
         url.clone()

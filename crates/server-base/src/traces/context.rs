@@ -49,7 +49,7 @@ impl Trace {
             part.len() == len && part.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'))
         };
         let is_valid_version = is_hex(version, 2) && version != "ff";
-        // Later versions may have more parts.
+        // Version `00` of `traceparent` has exactly four fields. Later versions may append more.
         let has_valid_end = version != "00" || parts.next().is_none();
         let is_valid = is_hex(id, 32)
             && is_hex(parent, 16)
@@ -98,7 +98,7 @@ pub(crate) fn log_if_slow_or_failed(
 
 /// Returns whether the rate limit allows another log line.
 fn may_log() -> bool {
-    // The start of the current one-second window, and the number of lines in that window.
+    // The start of the current one-second window, and the number of lines logged in that window.
     static RATE_WINDOW: Mutex<(Option<Instant>, u32)> = Mutex::new((None, 0));
     let mut window = RATE_WINDOW.lock();
     let now = Instant::now();

@@ -63,7 +63,8 @@ impl SpanExporter {
         Arc::new(Self { collector, transport, clock, pending_calls: Mutex::default(), lost })
     }
 
-    /// Queues a completed call for export if its trace is sampled. Drops it if the batch is full.
+    /// Queues a completed call for export if its trace is sampled. Drops the call if
+    /// `BATCH_CALLS_MAX` calls are already waiting.
     pub(crate) fn add(&self, call: TracedCall) {
         if !call.trace.is_sampled {
             return;

@@ -17,8 +17,8 @@ use crate::traces::otlp::TracedCall;
 pub struct TracedCalls(Mutex<HashMap<u64, TracedCall>>);
 
 impl TracedCalls {
-    /// Starts tracking the traced operations of a message. `trace` applies to operations without
-    /// their own `traceparent`.
+    /// Starts timing those `operations` that belong to a trace. An operation without its own
+    /// `traceparent` field belongs to `trace`, if that is set.
     pub fn begin(&self, operations: &[v1::Operation], received_at: Instant, trace: Option<Trace>) {
         if trace.is_none() && operations.iter().all(|operation| operation.traceparent.is_empty()) {
             return;
@@ -30,7 +30,7 @@ impl TracedCalls {
             let Some(request) = &operation.request else { continue };
 
             let kind = Kind::from_request(request);
-            // The next three values are placeholders until the call completes.
+            // The call's end time, position and failure are placeholders until the call completes.
             let ended_at = received_at;
             let position = None;
             let failure = None;

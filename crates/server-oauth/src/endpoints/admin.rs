@@ -53,9 +53,10 @@ async fn remove_oauth_client(
     let version = call.request.version;
     let stored = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
 
-    // Release the client's Shared Signals streams before removing the client. In the opposite
-    // order, a crash could leave streams behind that can't be recognized as orphans, because a
-    // receiver need not be a registered client.
+    // Take the client's Shared Signals streams away from it before removing the client. In the
+    // opposite order, a crash between the two writes would leave streams that a removed client
+    // owns. Nothing could detect that later, because a stream's owner need not be a registered
+    // client.
     let streams = if stored.is_some_and(|stored| stored.version == version) {
         release_client_streams(&call, &tenant, &id).await?
     } else {

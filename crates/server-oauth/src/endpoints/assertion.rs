@@ -142,8 +142,9 @@ async fn consume_jti(
         issuer: client.id.clone(),
         key: Bytes::copy_from_slice(&Sha256::digest(jti)[..16]),
         expires_at_unix_ms: ((validity.end + CLOCK_SKEW_S) * 1_000.0) as u64,
-        // Use the start of the validity instead of `iat`. If the assertion has an `nbf`, its `iat`
-        // is not verified, so it may have been used before `iat`.
+        // Report the start of the assertion's validity as its issue time. `iat` is unsuitable: it
+        // is not checked if the assertion has an `nbf`, so the assertion could have been accepted
+        // before its `iat`.
         issued_at_unix_ms: Some((validity.start * 1_000.0) as u64),
     };
 

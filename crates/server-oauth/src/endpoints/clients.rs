@@ -148,7 +148,8 @@ impl Clients {
         let mut matching_clients: Vec<_> =
             self.configured.iter().filter(is_match).cloned().collect();
 
-        // Search the cluster's state only while no client has matched.
+        // Look among the clients stored in the cluster only as long as no client has matched the
+        // credentials.
         let now = self.now();
         for credentials in &candidates {
             let Some(id) =
@@ -171,8 +172,9 @@ impl Clients {
         match &matching_clients[..] {
             [client] => Ok(Arc::clone(client)),
             [] => Err(OAuthError::invalid_client()),
-            // Clients of several tenants match. Unlike a secret, a public client's id or a
-            // certificate doesn't identify the tenant.
+            // Clients of several tenants match, so the caller must name the tenant. This can happen
+            // with a public client's id or with a certificate, which, unlike a secret, tenants may
+            // share.
             _ => Err(OAuthError::which_tenant()),
         }
     }
@@ -189,7 +191,7 @@ fn parse_credentials(headers: &HeaderMap, form: &Form) -> Result<Vec<Credentials
 
     let id = form.get("client_id");
     let secret = form.get("client_secret");
-    // Without the header, the credentials must be in the form.
+    // Without an `Authorization` header, the client's credentials must be in the form body.
     let Some(header) = header else {
         let id = id.ok_or_else(OAuthError::invalid_client)?;
         return Ok(vec![Credentials::new(id, secret.unwrap_or_default())]);

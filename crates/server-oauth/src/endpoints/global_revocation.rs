@@ -90,8 +90,8 @@ pub(super) async fn handle_request(
     };
     let (caller, provider) = authenticate_caller(incoming, &tenant).await?;
 
-    // This only checks that the caller may use the endpoint. The revocation itself is admitted and
-    // counted later.
+    // This only checks that the caller may use the endpoint. Rate limits are applied later, to the
+    // revocation itself.
     let action =
         Action::method(v1::RevokeWhereRequest::PATH).with_client_right(ClientRight::RevokeAny);
     let admission = &endpoints.dispatcher.services().admission;

@@ -43,8 +43,9 @@ pub(super) async fn introspect(request: &ClientRequest) -> Result<Response, OAut
 async fn introspect_token(request: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     let token = request.token()?;
 
-    // Normally a reference token is looked up first. But confirming that no record exists takes a
-    // quorum round trip. So if this node has no such record, first try the token as a signed JWT.
+    // Normally the token is first looked up as a reference token. But confirming that its record
+    // doesn't exist takes a round trip to a majority. So if this node's own state has no such
+    // record, first try to verify the token as a signed JWT.
     let checks_signature_first =
         token.as_ref().is_some_and(|token| reference_tokens::is_absent_locally(request, token));
     if checks_signature_first && let Some(members) = signed_tokens::introspect(request).await? {
@@ -61,7 +62,8 @@ async fn introspect_token(request: &ClientRequest) -> Result<Option<Value>, OAut
         return Ok(Some(members));
     }
 
-    // The token can now only be a refresh token, which resource servers may not introspect.
+    // The token is not an active access token, so try it as a refresh token. Resource servers may
+    // not introspect refresh tokens.
     match token {
         Some(token) if !matches!(request.client.kind, ClientKind::ResourceServer { .. }) => {
             introspect_refresh_token(request, token).await
@@ -73,7 +75,8 @@ async fn introspect_token(request: &ClientRequest) -> Result<Option<Value>, OAut
 /// Signs the response (RFC 9701 §5). Returns `None` if the tenant has no issuer.
 async fn sign(request: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
     let node = &request.endpoints.dispatcher.services().node;
-    // Get the cluster's time, without a round trip if local checks are available.
+    // Get the cluster's time. Use this node's own estimate, which needs no round trip, if the node
+    // may currently check tokens without the leader.
     let now = match node.local_checks().local_read_point(None) {
         Some(point) => point.now,
         None => catch_up(node, request.deadline).await?,
@@ -93,7 +96,8 @@ async fn sign(request: &ClientRequest, members: &Value) -> Result<Option<String>
     Ok(Some(signed.map_err(|error| not_created(&error))?))
 }
 
-/// Returns the response for a refresh token, or `None` if it could not be rotated now.
+/// Returns the introspection response for a refresh token, or `None` if the token is inactive,
+/// meaning that a refresh would not rotate it now.
 async fn introspect_refresh_token(
     request: &ClientRequest,
     token: v1::PresentedToken,

@@ -22,7 +22,8 @@ use tonic::Code;
 use super::settings::GatewayClient;
 use super::{Endpoints, admin};
 
-/// The caller of Global Token Revocation, as a possible identity provider.
+/// The caller of the Global Token Revocation endpoint, with the details that determine which
+/// identity provider's users it may log out.
 #[derive(Default)]
 pub(super) struct Provider {
     /// The OAuth client, or `None` if the caller used an API key.
@@ -32,7 +33,8 @@ pub(super) struct Provider {
 }
 
 impl Provider {
-    /// Fails unless the users of `issuer` are the subjects of the tenant.
+    /// Checks that a user id (`sub`) from the identity provider `issuer` means the same user as the
+    /// tenant's subject with that id. Fails if it could mean a different user.
     pub(super) fn check_issuer(
         &self,
         endpoints: &Endpoints,
@@ -51,8 +53,8 @@ impl Provider {
             return Ok(());
         }
 
-        // Refuse if the setting lists only other issuers, or if the caller signed as another
-        // issuer.
+        // Refuse if `subject_issuers` lists only other issuers for this tenant, or if the caller's
+        // own assertion names a different issuer than the user's.
         if configured_issuers.count() > 0
             || self.issuer.as_deref().is_some_and(|caller_issuer| !matches_issuer(caller_issuer))
         {
@@ -62,7 +64,8 @@ impl Provider {
             ));
         }
 
-        // Without the setting, the caller is trusted only if it is the tenant's sole provider.
+        // `subject_issuers` has no entry for this tenant. Trust the caller only if no other client
+        // of the tenant could be an identity provider.
         if self.has_other_provider(endpoints, tenant)? {
             let message = "nobody was logged out: this tenant has another client that may be \
                          an identity provider, so an operator must set subject_issuers to the \
@@ -72,11 +75,12 @@ impl Provider {
         Ok(())
     }
 
-    /// Returns whether the tenant has another client that may revoke any token, and so may be a
-    /// second identity provider.
+    /// Returns whether the tenant has a client besides the caller that may revoke any token. Such a
+    /// client could be a second identity provider.
     ///
-    /// If the caller signed its assertion as a provider, only clients with different keys are
-    /// considered, because two apps of the same provider share their keys.
+    /// If the caller's assertion names an identity provider as its `iss`, only clients with other
+    /// public keys than the caller's count. Clients that share their keys are apps of the same
+    /// provider.
     fn has_other_provider(
         &self,
         endpoints: &Endpoints,

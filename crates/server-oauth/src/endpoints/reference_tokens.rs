@@ -64,8 +64,8 @@ pub(super) async fn find_suspended(
     let Some((kind, key)) = record_kind_and_key(request, token) else { return Ok(None) };
     let node = &request.endpoints.dispatcher.services().node;
 
-    // Catch up before reading locally. If this node lags, the leader may have served the preceding
-    // read in `find`, and the row may not have arrived here yet.
+    // Catch up with the leader before reading this node's state. The earlier read in `find` may
+    // have been served by the leader, so this node may not have the token's record yet.
     let now = cluster_time(node, request.deadline).await?;
     let found =
         node.query(|rows, _| read::record_to_delete(rows, now, &request.tenant, &kind, &key));
@@ -73,8 +73,8 @@ pub(super) async fn find_suspended(
     ReferenceToken::from_response(get_record::encode_response(v1::ReadMark::default(), found))
 }
 
-/// Returns whether local checks are available, and this node's own state has no record for the
-/// token.
+/// Returns `true` if this node's own state has no record for the reference token. Always returns
+/// `false` unless the node may currently check tokens without contacting the leader (local checks).
 pub(super) fn is_absent_locally(request: &ClientRequest, token: &v1::PresentedToken) -> bool {
     let node = &request.endpoints.dispatcher.services().node;
     let Some(point) = node.local_checks().local_read_point(None) else { return false };
@@ -92,9 +92,9 @@ fn record_kind_and_key(
     Some((kind, KeyDigest(token.opaque_digest[..].try_into().ok()?)))
 }
 
-/// Asks the cluster, in the background, to enable local checks for a record kind that holds
-/// reference tokens. This happens on first use, because the cluster doesn't know the clients that
-/// are configured in a node's own settings.
+/// Asks the cluster, in the background, to let nodes check records of this reference token `kind`
+/// without contacting the leader. The node asks when the kind is first used, because the cluster
+/// can't know kinds that are named only in a node's own settings.
 fn enable_local_checks(request: &ClientRequest, kind: &str) {
     let node = &request.endpoints.dispatcher.services().node;
     if let Ok(kind) = RecordKind::new(kind)
@@ -124,8 +124,8 @@ impl ReferenceToken {
         };
         let claims = Claims(members);
 
-        // Accept any string as `client_id`, even an invalid id. Revocations find the token through
-        // its record, not through this claim.
+        // Accept any string as the `client_id` claim, even one that is not a valid id. That is
+        // safe, because revocations apply to the token's record and don't depend on this claim.
         let text = claims.text("client_id").map(str::to_owned);
         let Some(client) = text.or_else(|| claims.id("client_id").ok()?) else { return Ok(None) };
         let position = response.read.map_or(0, |read| read.position);

@@ -35,14 +35,15 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthErr
         revoke_stored(request, token).await
     };
 
-    // A stored opaque token may also be a signed JWT, so it is revoked in both ways. The two
-    // revocations run concurrently, because with local checks each of them has to wait for the
-    // other nodes.
+    // A token can be both stored in Jeton and a signed JWT, so revoke it in both forms. Do so
+    // concurrently: if nodes check tokens without the leader (local checks), each revocation has to
+    // wait for the other nodes.
     let (was_stored, signed_outcome) =
         tokio::join!(stored_revocation, signed_tokens::revoke(request));
 
     let was_stored = was_stored?;
-    // The token is unknown, but without its quotes or prefix it may be valid. Don't report success.
+    // No stored token matches, but the text has quotes or a prefix such as `Bearer`. The token
+    // inside may still be valid, so report an error instead of success.
     if !was_stored && request.token_has_paste_artifacts() {
         return Err(OAuthError::pasted());
     }
@@ -76,8 +77,8 @@ async fn revoke_stored(
         Reach::Own | Reach::None => None,
     };
 
-    // Send the revocation even if the token is unknown. The store then remembers the token, so that
-    // a later import can't make it valid.
+    // Send the revocation even if the token is unknown. The cluster then remembers the token as
+    // revoked, so that importing it from another token store later can't make it valid.
     let client = owner.unwrap_or_else(|| request.client.id.clone());
     let revocation = v1::RevokeTokenRequest {
         tenant: request.tenant.as_str().to_owned(),
@@ -121,8 +122,9 @@ async fn family_owner(
     }
 }
 
-/// Returns the client that owns the token's family, for a family that `GetFamily` refuses to
-/// return. Doesn't verify the token, because the revocation that follows does.
+/// Reads from this node's state which OAuth client owns the token's family. This is the fallback if
+/// `GetFamily` refuses to return the family. It doesn't check that the token is genuine, because
+/// the revocation that follows checks that.
 fn hidden_family_owner(
     request: &ClientRequest,
     token: &v1::PresentedToken,

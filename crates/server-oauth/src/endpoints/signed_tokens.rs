@@ -27,7 +27,8 @@ use crate::jwt::verify::Verification;
 
 /// The result of a revocation.
 pub(super) enum RevocationOutcome {
-    /// The token has now been revoked, or its signature was never valid.
+    /// The token is now unusable: either this request has revoked it, or its signature was never
+    /// valid.
     Invalid,
     /// The token is not a JWT.
     NotSigned,
@@ -73,7 +74,8 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
             }
             _ => Err(OAuthError::server()),
         },
-        // The token's expiry exceeds the tenant's maximum lifetime.
+        // The cluster refuses to revoke the token, because it expires later than the tenant's
+        // maximum lifetime for access tokens allows.
         Err(failure) if failure.code == Code::InvalidArgument => Ok(RevocationOutcome::MaybeValid),
         Err(failure) => Err(failure.into()),
     }

@@ -11,9 +11,9 @@ use crate::jwt::claims::Claims;
 /// Where the claims of an access token come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TokenForm {
-    /// The token contains the claims.
+    /// A signed JWT, which contains its own claims.
     Signed,
-    /// A record contains the claims.
+    /// A reference token, whose claims are stored in a record.
     Reference,
 }
 
@@ -25,8 +25,8 @@ impl Claims {
         form: TokenForm,
         request: &ClientRequest,
     ) -> Result<bool, OAuthError> {
-        // `iat` matters only for signed tokens, because revocations match them by `iat`. Reference
-        // tokens are matched by their record's position instead.
+        // Check `iat` only for signed tokens, because it decides whether a revocation applies to
+        // them. For a reference token, the position of its record decides that.
         let checks_iat = form == TokenForm::Signed && self.0.contains_key("iat");
         if !checks_iat && !["exp", "nbf"].iter().any(|name| self.0.contains_key(*name)) {
             return Ok(true);
@@ -35,7 +35,8 @@ impl Claims {
         let is_valid_at = |now| self.is_current_at(now) && (!checks_iat || self.was_issued_by(now));
         let node = &request.endpoints.dispatcher.services().node;
 
-        // Fast path: local time is precise enough if the token is not about to expire.
+        // Avoid asking the leader for the cluster's time. This node's estimate is precise enough
+        // unless the token is about to expire.
         if let Some(point) = node.local_checks().local_read_point(None)
             && is_valid_at(point.now)
             && is_valid_at(point.now.plus(LocalChecks::EXPIRY_MARGIN))
@@ -87,7 +88,8 @@ impl Claims {
             members.insert("exp".to_owned(), json!(expires_at_s));
         }
 
-        // RFC 9449 §6.2: a key-bound token needs proof of possession, whatever type it claims.
+        // A token that is bound to a DPoP key needs proof of possession, so report its `token_type`
+        // as `DPoP`, whatever its claims state (RFC 9449 §6.2).
         if members.get("cnf").is_some_and(|cnf| cnf["jkt"].is_string()) {
             members.insert("token_type".to_owned(), json!("DPoP"));
         }

@@ -71,9 +71,9 @@ impl Claims {
     pub(crate) fn to_access_claims(&self) -> Result<v1::AccessClaims, MalformedClaim> {
         let client = self.client()?;
 
-        // Leave out a `jti` that is too long or comes without a client, because an attempt to
-        // revoke such a `jti` fails. All other revocations still apply, as for a token without a
-        // `jti`.
+        // Omit the `jti` from the check if it is too long or the token names no client. Such a
+        // token can't be revoked by its `jti`, so there is nothing to look up. Revocations that
+        // match its other claims still apply.
         let is_jti_too_long = self.text("jti").is_some_and(|jti| jti.len() > ID_BYTES_MAX);
         let jti = if client.is_some() && !is_jti_too_long { self.id("jti")? } else { None };
 
@@ -115,9 +115,10 @@ impl Claims {
         id.filter(|id| SubjectId::new(id).is_ok()).map(Some).ok_or(MalformedClaim(name))
     }
 
-    /// Returns whether `iat` is no later than `time`, allowing for clock skew. A token with a
-    /// future `iat` would escape all revocations until then. A token with a `jpos` always passes,
-    /// because revocations compare its position instead.
+    /// Returns whether `iat` is no later than `time`, allowing for clock skew. Revocations apply
+    /// only to tokens issued before them, so a token with a future `iat` would escape them. Always
+    /// returns `true` for a token with a `jpos` claim, because revocations then compare that
+    /// position instead of `iat`.
     pub(crate) fn was_issued_by(&self, time: UnixMs) -> bool {
         if self.has("jpos") {
             return true;

@@ -170,7 +170,8 @@ fn pkcs8_to_stored_form(
         (declared, requested) if declared != requested => {
             Err(algorithm_mismatch_error(declared, requested))
         }
-        // The JWT library reads an Ed25519 key only without its public key and attributes.
+        // The JWT library can't parse an Ed25519 private key that includes the optional public key
+        // or attributes, so strip both.
         (Algorithm::EdDSA, _) => {
             encode_pkcs8(info.algorithm, info.private_key.as_bytes()).map_err(damaged_key_error)
         }

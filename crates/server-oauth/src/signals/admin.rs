@@ -30,13 +30,15 @@ use crate::signals::retry_schedule::delivery_problem;
 
 /// The default time between publishing a key and signing with it.
 const PUBLISH_AHEAD_DEFAULT: DurationMs = DurationMs::from_secs(60 * 60);
-/// Upper limit for `publish_ahead_ms`.
+/// The longest time for which a new signing key may be published before it starts signing
+/// (`publish_ahead_ms`).
 const PUBLISH_AHEAD_MAX: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
-/// How long a key stays published after another one has replaced it.
+/// How long an issuer's public key stays published after a new signing key has replaced it.
 const REPLACED_KEY_RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
-/// Limits the feed scan that checks whether a stream has pending events. The limit is low, because
-/// otherwise a stream that matches few entries would need a long scan and delay the response.
+/// Limits how much of the revocation feed is read to check whether a stream has undelivered events.
+/// Without a low limit, a stream that subscribes only to rare events would need a long scan, which
+/// would delay the admin call.
 const BACKLOG_READ_LIMIT: ReadLimit = ReadLimit { entries: 128, ..ReadLimit::items(1) };
 /// The reason that a receiver gets if an operator has paused, disabled or enabled its stream.
 const OPERATOR_CHANGE_REASON: &str = "changed by an operator";

@@ -58,8 +58,9 @@ pub(crate) struct SecurityEvent {
     pub(crate) details: Map<String, Value>,
     /// The only stream that receives the event, or `None` for all streams.
     pub(crate) target_stream: Option<StreamId>,
-    /// Distinguishes the events that result from the same command. It is a hash of the change, so
-    /// every node derives the same number on every attempt, even if the subject's data has changed.
+    /// A number that distinguishes this event from the other events of the same command. It is a
+    /// hash of the change in the revocation feed, not of the event. So it is the same on every node
+    /// and for every delivery attempt, even if the user's data changes.
     pub(crate) part: u64,
 }
 
@@ -166,8 +167,8 @@ pub(crate) fn as_opaque(subject: &Value) -> Value {
     members.iter().map(|(name, member)| (name.clone(), as_opaque(member))).collect()
 }
 
-/// Hashes a change into the `part` of its event. `discriminator` distinguishes several events of
-/// the same change.
+/// Computes [`SecurityEvent::part`] by hashing the change that caused the event. If one change
+/// causes several events, each passes a different `discriminator`.
 fn event_part(change: &Change, discriminator: &str) -> u64 {
     let mut digest = Sha256::new();
     // Serializing can't fail, because all map keys in a change are strings.
@@ -190,8 +191,9 @@ impl EventConverter<'_> {
     pub(crate) fn events(&self, entry: &FeedEntry) -> Result<Vec<SecurityEvent>, TablesError> {
         let mut events = Vec::new();
 
-        // An event can't express a cutoff's exceptions. So such a cutoff is skipped if the entry
-        // lists all sessions and families that it revoked: each of those gets its own event.
+        // A security event can't express that a cutoff exempts some logins. So a cutoff with
+        // exceptions gets no event of its own if the feed entry lists every session and family that
+        // it revoked. Each listed login gets an event instead.
         let is_itemized = |change: &Change| match change {
             Change::Cutoff { except, .. } => {
                 let is_truncated_list =
@@ -201,8 +203,8 @@ impl EventConverter<'_> {
             _ => false,
         };
 
-        // An erasure adds a `Resumed` change so that watchers forget the subject's suspension. That
-        // change must not become an `account-enabled` event.
+        // Erasing a user adds a `Resumed` change to the feed, only so that watchers drop the user's
+        // name from their suspensions. That change must not become an `account-enabled` event.
         let is_from_erasure = |change: &Change| {
             let is_subject_cutoff = |other: &Change| {
                 matches!(other, Change::Cutoff { .. }) && other.subject() == change.subject()
@@ -221,7 +223,8 @@ impl EventConverter<'_> {
         Ok(events)
     }
 
-    /// Returns the events for one change, each with its discriminator for [`event_part`].
+    /// Converts one change in the revocation feed to security events. Each event comes with a
+    /// string that distinguishes it from the change's other events, as input for [`event_part`].
     fn convert_change(
         &self,
         at: UnixMs,
@@ -441,11 +444,12 @@ fn describe_cause(cause: RevocationCause) -> &'static str {
     }
 }
 
-/// Returns an entry's changes, without those that follow a `WasOver` marker: their login had
-/// already ended, and receivers were notified then.
+/// Returns the changes of a feed entry that receivers don't know yet. Skips each change that
+/// directly follows a `WasOver` marker. The marker means that the login had already ended, so
+/// receivers were notified earlier.
 ///
-/// With `for_client`, which back-channel logout uses, such a change is skipped only if the clients
-/// were notified, too.
+/// Back-channel logout sets `for_client`. A marked change is then skipped only if the marker states
+/// that the OAuth clients were notified, too.
 fn new_changes(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
     let mut skip_next = false;
     entry.changes.iter().filter(move |change| {

@@ -28,22 +28,25 @@ use crate::signals::retry_schedule::StreamKey;
 
 /// Maximum feed entries per scan. It is low because the node can't apply commands during a scan.
 const SCAN_ENTRIES_MAX: usize = 32;
-/// A scan ends early once it has found this many events.
+/// One read of the revocation feed stops early once it has found this many events for the stream.
 const SCAN_EVENTS_MAX: usize = 64;
 /// Lifetime of a logout token (Back-Channel Logout §2.4).
 const LOGOUT_TOKEN_LIFETIME_S: u64 = 120;
-/// Interval at which an idle stream's progress is stored again. Otherwise the progress would become
-/// older than the feed's retention, and the stream would appear to have missed events.
+/// How often a stream's position in the revocation feed is stored even though there were no events.
+/// Otherwise the stored position would become older than the feed's retention, and the stream would
+/// appear to have missed events.
 const PROGRESS_RENEWAL_INTERVAL: DurationMs = DurationMs::from_secs(60 * 60);
-/// After skipping more than this many feed entries without an event, the stream's progress is
-/// stored, so that the next scan doesn't read them again.
+/// If a scan of the revocation feed passes more than this many entries that have no event for the
+/// stream, the stream's position in the feed is stored. Later scans then don't read those entries
+/// again.
 const SKIPPED_ENTRIES_MAX: usize = 512;
-/// After a receiver is notified that it has missed events, it has this long to catch up on the
-/// retained events before it is notified again.
+/// The time that a receiver gets to fetch the events that are still available, after it was
+/// notified that it has missed older events. If it takes longer, it gets that notice again.
 const GAP_CATCH_UP_WINDOW: DurationMs = DurationMs::from_secs(60 * 60);
-/// How long a refused event is retried. Retries are at most an hour apart, so the last one happens
-/// before the event expires from the feed. Otherwise the receiver would appear to have missed
-/// events, and would be told to revoke all older sessions.
+/// How long an event that the receiver refuses is retried: two hours less than the revocation feed
+/// retains it. Retries are at most an hour apart, so the event is given up before it leaves the
+/// feed. If it left the feed while still pending, the receiver would count as having missed events,
+/// and would be asked to revoke all older sessions.
 const REFUSED_RETRY_WINDOW: DurationMs = DurationMs(FEED_RETENTION.0 - 2 * 60 * 60 * 1_000);
 
 /// An event that a stream has yet to receive.
@@ -60,7 +63,8 @@ impl PendingEvent {
         self.content.event.rsplit('/').next().unwrap_or_default()
     }
 
-    /// Returns the event's user, or its whole subject if it has no user.
+    /// Returns a string that is equal for events about the same user. For an event that names no
+    /// user, returns its whole subject identifier as JSON.
     pub(crate) fn subject_key(&self) -> String {
         let user = self.content.subject.get("user").unwrap_or(&self.content.subject);
         user.get("sub").unwrap_or(user).to_string()
@@ -77,7 +81,7 @@ type CommandEvents = (Position, UnixMs, Vec<SecurityEvent>);
 /// had pending events, and newer feed entries.
 #[derive(Default)]
 pub(crate) struct OutboxCursor {
-    /// Commands with events that the receiver has yet to accept.
+    /// The positions of the commands whose events the receiver has not accepted yet.
     pending: Vec<Position>,
     scanned_to: ReadProgress,
 }
@@ -99,13 +103,14 @@ impl ReadLimit {
         Self { items, refused: 0, entries: usize::MAX }
     }
 
-    /// Returns how many events to read, given that `capacity` more events can be acknowledged out
-    /// of order. Refused events are added on top, since they could otherwise fill the limit and
-    /// block all newer events.
+    /// Returns how many undelivered events to read. `capacity` is the number of out-of-order
+    /// acknowledgements that the stream can still store, and caps the number of new events. Events
+    /// that the receiver has refused are read in addition, so that they can't crowd out newer
+    /// events.
     fn max_events(self, capacity: usize) -> usize {
         match capacity {
-            // The outbox is full (see [`Outbox::is_full`]). Read only the oldest event, for its
-            // last attempt.
+            // No more out-of-order acknowledgements can be stored (see [`Outbox::is_full`]). Read
+            // only the oldest event, which gets one last delivery attempt.
             0 => 1,
             _ => self.items.clamp(1, capacity).saturating_add(self.refused),
         }
@@ -128,9 +133,11 @@ pub(crate) struct Outbox {
     scanned_to: ReadProgress,
     /// The number of feed entries scanned.
     entries_read: usize,
-    /// The number of feed entries scanned while no event was pending.
+    /// The number of revocation feed entries that were scanned before the first undelivered event
+    /// was found.
     skipped_entries: usize,
-    /// The feed no longer contains the oldest entries that the stream has yet to receive.
+    /// Whether events have expired from the revocation feed before they were delivered to this
+    /// stream.
     has_missed_events: bool,
 }
 
@@ -165,8 +172,8 @@ impl Outbox {
             return Ok(None);
         };
 
-        // Each out-of-order acknowledgement is stored individually, and their number is limited.
-        // Don't read more events than could still be acknowledged.
+        // A stream can store only a limited number of acknowledgements for events that follow an
+        // unacknowledged event. Read no more events than there is space to acknowledge.
         let max = limit.max_events(ACKNOWLEDGED_AHEAD_MAX.saturating_sub(acknowledged.ahead.len()));
         let client = match &stored.stream.delivery {
             Delivery::Logout { .. } => ClientId::new(id.as_str()).ok(),
@@ -190,7 +197,8 @@ impl Outbox {
             has_missed_events,
         };
 
-        // The notice about missed events goes before all other events.
+        // If undelivered events have expired from the revocation feed, first send the receiver an
+        // event that reports this gap.
         if has_missed_events {
             let content =
                 SecurityEvent::for_missed_events(&outbox.id, tenant, &outbox.stored.stream, now);
@@ -216,9 +224,9 @@ impl Outbox {
         Ok(Some(outbox))
     }
 
-    /// Adds the events of the commands at the `pending` positions, and returns whether the outbox
-    /// has capacity left. The events are derived anew, because their subject may have been erased
-    /// since the previous scan.
+    /// Adds the events that the previous scan left undelivered, given the positions of their
+    /// commands. Returns `false` if it stopped at the limit `pending_max`. The events are rebuilt
+    /// from the revocation feed, because their user may have been erased since that scan.
     fn rescan(&mut self, node: &Node, pending: &[Position]) -> Result<bool, TablesError> {
         for chunk in pending.chunks(SCAN_ENTRIES_MAX) {
             let command_events = node.view(|rows, meta| {
@@ -256,7 +264,8 @@ impl Outbox {
         Ok((entry.position, entry.at, events))
     }
 
-    /// Adds the events of several commands. Returns `false` if it had to stop at `pending_max`.
+    /// Appends the events of several commands to the list of undelivered events. Returns `false` if
+    /// it stopped early because the list had reached `pending_max` events.
     fn add(&mut self, command_events: Vec<CommandEvents>) -> bool {
         for (position, at, events) in command_events {
             for content in events {
@@ -343,12 +352,14 @@ impl Outbox {
         self.pending.iter().filter(is_superseded).map(|older| older.position)
     }
 
-    /// Returns the progress of the stream after it has received the events in `received`.
+    /// Computes the stream's new acknowledged position, given that its receiver has now accepted
+    /// the events in `received`.
     pub(crate) fn progress_after(&self, received: &HashSet<EventPosition>) -> Acknowledged {
         let first_missing = self.pending.iter().position(|item| !received.contains(&item.position));
         let (delivered, rest) = self.pending.split_at(first_missing.unwrap_or(self.pending.len()));
-        // Advance to just before the first event that was not received. If the notice about missed
-        // events is still outstanding, don't advance at all.
+        // Advance the stream's position to just before the first event that the receiver has not
+        // acknowledged. If the receiver has missed events and has not yet acknowledged the notice
+        // about that gap, keep the old position.
         let (through, at) = match rest.first() {
             _ if self.has_missed_events && delivered.is_empty() => {
                 (self.acknowledged.through, self.acknowledged.at)
@@ -359,8 +370,10 @@ impl Outbox {
             ),
         };
 
-        // Once the notice about missed events is delivered, move the time into the feed's
-        // retention. The receiver then gets the retained events instead of the same notice again.
+        // A stream counts as having missed events while the time of its progress is older than the
+        // feed's retention. Once the receiver has been notified of the gap, move that time into the
+        // retention period. The receiver then gets the remaining events instead of the same notice
+        // again.
         let at = match delivered.first().filter(|_| self.has_missed_events) {
             Some(notice) => {
                 let earliest =
@@ -374,12 +387,14 @@ impl Outbox {
         Acknowledged { through, at, ahead: ahead.collect() }
     }
 
-    /// Returns whether the progress should be stored although no event was delivered.
+    /// Returns whether to store the stream's position in the revocation feed although no event was
+    /// delivered. That is needed if the stored position is getting old, or if many entries were
+    /// skipped.
     pub(crate) fn needs_renewal(&self) -> bool {
         let is_old = self.pending.is_empty()
             && self.scanned_to.1.since(self.acknowledged.at) > PROGRESS_RENEWAL_INTERVAL;
-        // A stream that is paused for longer than the feed's retention misses events. Renewing its
-        // progress would hide that gap.
+        // A stream that is paused for longer than the feed retains entries has missed events. Don't
+        // store a newer position for it, or its receiver would never be notified of the gap.
         let is_enabled = self.stored.stream.status == Status::Enabled;
         let has_no_gap =
             is_enabled || feed::reaches_back_to(self.acknowledged.at, self.scanned_to.1);
@@ -388,18 +403,24 @@ impl Outbox {
             && !self.has_missed_events
     }
 
-    /// Returns how many more events can be acknowledged out of order.
+    /// Returns how many more acknowledgements the stream can store for events that follow its
+    /// oldest unacknowledged event.
     pub(crate) fn capacity(&self) -> usize {
         ACKNOWLEDGED_AHEAD_MAX.saturating_sub(self.acknowledged.ahead.len())
     }
 
-    /// Whether no more events can be acknowledged out of order.
+    /// Returns whether the stream has stored the maximum number of acknowledgements for events that
+    /// follow its oldest unacknowledged event.
     pub(crate) fn is_full(&self) -> bool {
         self.capacity() == 0
     }
 
-    /// Returns whether a refusal now drops the event for good: either the outbox is full, or the
-    /// event is old and the receiver has accepted a later event.
+    /// Returns whether to give up on `item` if the receiver refuses it now. That is so in two
+    /// cases:
+    ///
+    /// - The stream can store no more acknowledgements for later events.
+    /// - The event is older than `REFUSED_RETRY_WINDOW`, and the receiver has accepted a later
+    ///   event.
     pub(crate) fn is_last_attempt(&self, item: &PendingEvent, now: UnixMs) -> bool {
         let accepts_others =
             self.acknowledged.ahead.last().is_some_and(|last| *last > item.position);
@@ -429,7 +450,7 @@ impl Outbox {
         self.pending.iter().find(|item| item.position == event)
     }
 
-    /// Stores the progress in the cluster.
+    /// Writes to the cluster which events the stream's receiver has acknowledged.
     pub(crate) async fn store_progress(
         &self,
         permit: &Permit,
@@ -520,8 +541,9 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    /// Builds an outbox that is acknowledged through position 5 at hour 1, and scanned through
-    /// position 9 at hour 100. `next` lists the pending events with their times in hours.
+    /// Builds an outbox for tests. Its receiver has acknowledged all events up to position 5 (at
+    /// hour 1), and the feed has been scanned up to position 9 (at hour 100). `next` lists the
+    /// undelivered events with their times in hours.
     fn outbox(has_missed_events: bool, next: &[(EventPosition, u64)]) -> Outbox {
         let id = StreamId::new("rp").expect("the id is valid");
         let tenant = TenantId::new("acme").expect("the id is valid");
@@ -639,14 +661,16 @@ mod tests {
             ("session-revoked", &json!("acme"))
         );
 
-        // The progress doesn't move until the receiver acknowledges the notice.
+        // The stream's position doesn't advance until the receiver acknowledges the notice that it
+        // has missed events.
         let progress = outbox.progress_after(&HashSet::new());
         assert_eq!(
             (progress.through, progress.at),
             (outbox.acknowledged.through, outbox.acknowledged.at)
         );
 
-        // After the acknowledgement, the receiver has one hour to catch up.
+        // Once the receiver has acknowledged the notice about missed events, it has one hour to
+        // fetch the remaining events before it is notified again.
         let progress = outbox.progress_after(&HashSet::from([missed]));
         assert!(progress.through >= missed && progress.through < event(6, 3));
         assert!(feed::reaches_back_to(progress.at, UnixMs(100 * HOUR + 1)));

@@ -40,19 +40,21 @@ use crate::signals::retry_schedule::StreamKey;
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum concurrent calls to healthy receivers.
 const HEALTHY_CALLS_MAX: usize = 64;
-/// Maximum concurrent calls to failing receivers, which did not accept their last event and may
-/// stall a call.
+/// The maximum number of concurrent calls to receivers that did not accept their last event. They
+/// have a separate limit, because calls to them may hang.
 const FAILING_CALLS_MAX: usize = 16;
 /// Maximum concurrent calls per host to healthy receivers.
 const HEALTHY_CALLS_PER_HOST_MAX: usize = 8;
 /// Maximum concurrent calls per host to failing receivers. Healthy receivers never wait for these
 /// calls.
 const FAILING_CALLS_PER_HOST_MAX: usize = 4;
-/// A receiver's progress is stored after this many events. For logouts it is stored after every
-/// event, because a receiver may treat a repeated logout as an attack.
+/// The cluster records a receiver's position after every `PROGRESS_BATCH_SIZE` delivered events, so
+/// a new leader may resend that many. For back-channel logouts, it is recorded after each event,
+/// because a receiver may treat a repeated logout as an attack.
 const PROGRESS_BATCH_SIZE: usize = 16;
-/// Events per scan for one receiver, excluding refused events. They stay in memory while the worker
-/// waits for a permit.
+/// The maximum number of new events that are read at once for one receiver. Events that the
+/// receiver has refused don't count. The number is low because the events stay in memory while
+/// their delivery waits for the limit on concurrent calls.
 const EVENTS_PER_SCAN: usize = PROGRESS_BATCH_SIZE;
 /// The backoff after the first failed call. Each further failure doubles it.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
@@ -63,7 +65,8 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(60 * 60);
 /// A call to a receiver that takes longer than this continues in the background, so that it doesn't
 /// block later events.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(500);
-/// The slow-call threshold while another call to the receiver is already slow.
+/// Replaces [`SLOW_CALL_THRESHOLD`] for a receiver that already has a slow call running in the
+/// background.
 const REPEATED_SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// Maximum slow calls in the background, for all receivers together. At the limit, a slow call
 /// blocks its receiver's next event.
@@ -73,11 +76,14 @@ const SLOW_CALLS_PER_RECEIVER_MAX: usize = 8;
 /// A receiver is considered down once events about this many different users have failed in a row.
 /// The worker then backs off before it sends the next event.
 const DOWN_AFTER_USERS: usize = 3;
-/// A receiver also counts as down after this many consecutive failed events.
+/// A receiver counts as down once this many events have failed in a row, even if all of them are
+/// about the same user.
 const DOWN_AFTER_EVENTS: usize = 16;
-/// Interval at which the worker of an idle receiver wakes up to renew the stream's progress.
+/// How often a stream's delivery task wakes up if there are no events, so that it can keep the
+/// stream's stored position in the feed recent.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(600);
-/// Poll interval for a paused or disabled stream, which can only receive `stream-updated`.
+/// How often the delivery task of a paused or disabled stream checks for events. Such a stream
+/// receives only `stream-updated` events.
 const PAUSED_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for a read barrier, and for storing progress.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -140,21 +146,24 @@ impl CallLimiter {
 struct ReceiverHealth {
     /// Where the next outbox scan resumes.
     cursor: Option<OutboxCursor>,
-    /// Accepted events whose acknowledgement is not stored yet.
+    /// The events that the receiver has accepted, but that the cluster has not yet recorded as
+    /// delivered.
     accepted: HashSet<EventPosition>,
     /// The total number of accepted events.
     accepted_count: u64,
-    /// The event that failed most recently. It is retried once before it is postponed.
+    /// The event whose delivery failed most recently. It gets one more attempt before later events
+    /// are allowed to overtake it.
     last_failed_event: Option<EventPosition>,
     /// The number of events postponed since the last success.
     consecutive_failures: usize,
-    /// The users that the events counted in `consecutive_failures` are about.
+    /// The distinct users whose events have failed since the last successful delivery.
     failed_users: HashSet<String>,
     /// The number of trial deliveries since the receiver went down. Each sends a single event to
     /// test whether it has recovered.
     trial_count: usize,
-    /// The slow calls that run in the background, by event. Each value holds the event's user, and
-    /// `accepted_count` at the start of the call.
+    /// The deliveries that were slow and now continue in the background, keyed by their event. Each
+    /// value holds the user that the event is about, and the value that `accepted_count` had when
+    /// the call began.
     slow_calls: HashMap<EventPosition, (String, u64)>,
     /// The tasks that run the slow calls.
     calls: JoinSet<LateResponse>,
@@ -181,12 +190,12 @@ impl From<String> for Backoff {
     }
 }
 
-/// The result of one round of calls to a receiver.
+/// The result of one pass that tries to deliver a receiver's due events.
 #[derive(Default)]
 struct RoundResult {
     /// The number of events that were accepted, or dropped after their last attempt.
     settled_count: usize,
-    /// Why the round ended early.
+    /// The failure that stopped delivery before all due events were sent, if any.
     failure: Option<Backoff>,
     /// The stream is paused or disabled.
     is_paused: bool,
@@ -221,9 +230,10 @@ impl ReceiverHealth {
         self.failed_users.clear();
     }
 
-    /// Picks at most one event to test whether a receiver that is down has recovered. Every other
-    /// trial uses the oldest event. The trials in between cycle through all events, because the
-    /// receiver may refuse only some of them. Picks nothing while a slow call is running.
+    /// Picks at most one event to send as a test of whether a receiver that was down has recovered.
+    /// Odd-numbered tests use the oldest event. Even-numbered tests cycle through all events, in
+    /// case the receiver refuses only some events. Picks nothing while an earlier call still runs
+    /// in the background.
     fn pick_trial_event<'o>(&mut self, ready: &[&'o PendingEvent]) -> Vec<&'o PendingEvent> {
         self.trial_count += 1;
         let nth =
@@ -341,8 +351,9 @@ impl PushDelivery {
                         .transmitter
                         .retries
                         .with_receiver(stream_key, |refused| refused.next_retry());
-                    // Wait at least `INITIAL_BACKOFF`. A retry may be due but blocked by a slow
-                    // call about the same user, which would cause a busy loop.
+                    // Wait at least `INITIAL_BACKOFF` to avoid a busy loop. A retry may be overdue
+                    // and still unable to start, because a slow call about the same user is
+                    // running.
                     (
                         retry_at.map_or(now + IDLE_POLL_INTERVAL, |retry_at| {
                             retry_at.max(now + INITIAL_BACKOFF)
@@ -381,7 +392,8 @@ impl PushDelivery {
         let mut round = RoundResult::default();
         let Some(outbox) = outbox.map_err(|error| error.to_string())? else { return Ok(round) };
         if outbox.stored.version != *version {
-            // The stream has changed: another worker serves it, or it is polled now.
+            // The stream has changed since this worker started. Either a new worker delivers its
+            // events, or its receiver now polls for them.
             return Ok(round);
         }
 
@@ -389,8 +401,9 @@ impl PushDelivery {
         health.cursor = Some(outbox.cursor());
         health.accepted.retain(|event| outbox.find(*event).is_some());
 
-        // Drop the retry state of events that are no longer due. Skip this for a full outbox, which
-        // lists only its oldest event.
+        // Forget the scheduled retries of events that no longer need delivery. Skip this if
+        // `is_full`: the outbox then lists only its oldest event, so the other events would wrongly
+        // appear delivered.
         if !outbox.is_full() {
             let due: HashSet<EventPosition> = outbox.due().map(|item| item.position).collect();
             retries
@@ -422,8 +435,9 @@ impl PushDelivery {
             _ => PROGRESS_BATCH_SIZE,
         };
 
-        // Send new events before retries. A failing receiver may get only one call per minute, and
-        // the hourly retries of many refused events could use up all of those calls.
+        // Send new events before events that the receiver has refused earlier. A failing receiver
+        // may be called only once a minute, and retries of many refused events could use up all of
+        // those calls.
         let (retried, new): (Vec<_>, Vec<_>) = outbox.due().partition(|item| {
             retries.with_receiver(stream_key, |refused| refused.has(item.position))
         });
@@ -436,15 +450,17 @@ impl PushDelivery {
         let mut stored_count = 0;
         for item in queue {
             if round.failure.is_some() || health.accepted.len() >= outbox.capacity().max(1) {
-                // Stop after a failure, or when no more acknowledgements could be stored. In the
-                // latter case, the next scan starts immediately.
+                // Stop if the receiver has failed, or if the stream has no space to record another
+                // accepted event. In the second case, the worker reads the pending events again at
+                // once.
                 break;
             }
             if !self.is_ready(&outbox, item, health) {
                 continue;
             }
             if health.slow_calls.len() >= SLOW_CALLS_PER_RECEIVER_MAX {
-                // The next scan starts when a background call completes.
+                // Too many calls to this receiver are still running in the background. Delivery
+                // continues when one of them completes.
                 break;
             }
 
@@ -490,9 +506,9 @@ impl PushDelivery {
             && health.slow_calls.values().all(|(other, _)| *other != user)
     }
 
-    /// Returns whether the stream is unchanged since `outbox` was read, and its owner still has
-    /// access. Each call checks this, because earlier calls and the wait for a permit may take many
-    /// seconds.
+    /// Returns whether the stream is unchanged since `outbox` was read, and its owner may still
+    /// receive events. This is checked before each delivery, because earlier deliveries and the
+    /// wait for the limit on concurrent calls may have taken many seconds.
     fn is_current(&self, outbox: &Outbox) -> Result<bool, TablesError> {
         let Outbox { tenant, id, stored, .. } = outbox;
         self.transmitter.services.node.view(|rows, _| {
@@ -549,7 +565,8 @@ impl PushDelivery {
             return Ok(Some(response));
         }
 
-        // The call is slow. Move it to the background, or keep waiting if the limit is reached.
+        // The receiver is slow to respond, so continue the call in the background. If
+        // `SLOW_CALLS_MAX` calls already run there, keep waiting here instead.
         let slow_permit = Arc::clone(&self.limiter.slow).try_acquire_owned();
         let Ok(slow_permit) = slow_permit else { return Ok(Some(call.await)) };
         drop((host_permit, global_permit));
@@ -564,11 +581,12 @@ impl PushDelivery {
         Ok(None)
     }
 
-    /// Handles a receiver's response to an event. Returns `true` if the event was accepted or
-    /// dropped for good, `false` if only this event is postponed, and an error if all events must
-    /// back off.
+    /// Handles a receiver's response to an event. Returns `true` if the event was accepted or has
+    /// been given up, and `false` if only this event will be retried later. Returns an error if all
+    /// deliveries to the receiver must back off.
     ///
-    /// `fails_alone` means that the receiver accepted other events during the call.
+    /// `fails_alone` means that the receiver accepted other events during this call, so a failure
+    /// is specific to this event.
     fn handle_response(
         &self,
         outbox: &Outbox,
@@ -629,8 +647,8 @@ impl PushDelivery {
         let code = status.map_or("unavailable".to_owned(), |status| status.as_str().to_owned());
         let cause = RefusalCause { code, message, is_refused };
         if !record_refusal(&self.transmitter, outbox, item, now, &cause) {
-            // That was the last attempt. Treat the event as accepted, so that the progress moves
-            // past it.
+            // The event has failed its last attempt and is given up. Treat it as accepted, so that
+            // the stream's position advances past it.
             health.accepted.insert(item.position);
             return Ok(true);
         }
@@ -658,7 +676,8 @@ fn is_unavailable(status: StatusCode) -> bool {
     refuses_sender(status) || temporary.contains(&status)
 }
 
-/// Returns whether the status refuses the sender, regardless of the event.
+/// Returns whether this HTTP status means that the receiver currently rejects all of Jeton's
+/// requests, rather than one particular event.
 fn refuses_sender(status: StatusCode) -> bool {
     [StatusCode::UNAUTHORIZED, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS]
         .contains(&status)

@@ -80,8 +80,9 @@ impl Credentials {
         Ok(client.unwrap_or(ReceiverIdentity { caller, client: None }))
     }
 
-    /// Admits the request. An owner needs no role to read its stream. Changing a stream requires a
-    /// role, because the owner could otherwise subscribe to additional events.
+    /// Authorizes a receiver's request, and applies the rate limits. A stream's owner may read that
+    /// stream without any role. Changing a stream requires a role, because the owner could
+    /// otherwise subscribe to additional events.
     pub(super) async fn admit(
         &self,
         services: &Services,
@@ -117,8 +118,8 @@ impl Credentials {
             && !self.changes_streams
             && owns_stream()?
         {
-            // The check above may have used stale state. Admission catches up if necessary, so
-            // check the ownership again afterwards.
+            // The ownership check above may have read stale state. `admit` catches up with the
+            // leader if necessary, so check the ownership again afterwards.
             let permit = admit(OWNER_METHOD).await?;
             if owns_stream()? {
                 return Ok(permit);

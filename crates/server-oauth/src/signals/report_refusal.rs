@@ -53,13 +53,14 @@ pub(crate) fn record_refusal(
     let stream_key = outbox.stream_key();
     let position = item.position;
 
-    // If the outbox is full, drop the event only after a real refusal, not because the receiver is
+    // If the stream can store no more out-of-order acknowledgements (`is_full`), give up on the
+    // event only if the receiver actually refused it. Keep it if the receiver was merely
     // unavailable.
     let is_last_attempt =
         outbox.is_last_attempt(item, now) && (cause.is_refused || !outbox.is_full());
 
-    // Limit the refused events of a polling receiver. If it refuses everything, a whole day of
-    // events would otherwise accumulate in memory.
+    // Limit how many refused events are kept for retry if the receiver polls. Otherwise a receiver
+    // that refuses everything would make a whole day of events accumulate in memory.
     let is_polled = outbox.stored.stream.delivery.url().is_none();
     let refused = transmitter.retries.with_receiver(&stream_key, |refused| refused.count());
     let is_last_attempt = is_last_attempt || (is_polled && refused >= ACKNOWLEDGED_AHEAD_MAX);

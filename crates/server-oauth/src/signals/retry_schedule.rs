@@ -22,17 +22,20 @@ use tokio::time::Instant;
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum backoff for a refused event.
 const BACKOFF_MAX: Duration = Duration::from_secs(60 * 60);
-/// Maximum backoff if the receiver was not available for this event.
+/// The maximum delay before retrying an event that failed because the receiver was unavailable,
+/// rather than because the receiver refused it.
 const UNAVAILABLE_BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// A delivery problem that lasts longer is reported in the cluster's health.
+/// If deliveries to a receiver keep failing for longer than this, the cluster's health reports a
+/// problem.
 const PROBLEM_REPORT_DELAY: Duration = Duration::from_secs(10);
 /// Maximum number of receivers in the problem report that a node sends to the other members.
 const REPORTED_RECEIVERS_MAX: usize = 32;
 /// Maximum length of a recorded failure reason, in bytes.
 const REASON_BYTES_MAX: usize = 256;
 
-/// Identifies one version of a stream. A change gives the stream a new key, so all its refused
-/// events are retried immediately.
+/// A stream's tenant, id and version, under which its retry state is kept. Changing a stream raises
+/// its version, so the old backoffs no longer apply, and all refused events are retried
+/// immediately.
 pub(crate) type StreamKey = (TenantId, StreamId, u64);
 
 /// The events that each receiver did not accept, and when they are sent again.
@@ -45,7 +48,8 @@ pub(crate) struct RefusedEvents {
     events: HashMap<EventPosition, PostponedEvent>,
     /// Whether all events wait, because the receiver is unreachable or accepts none.
     pub(crate) is_blocked: bool,
-    /// Whether the receiver polls, so that its acknowledgements may reach other nodes.
+    /// Whether the receiver polls for its events. If so, it may acknowledge an event at another
+    /// node, without this node being involved.
     pub(crate) is_polled: bool,
     /// The most recent failure, and the time at which this series of failures began.
     last_failure: Option<(DeliveryProblem, Instant)>,

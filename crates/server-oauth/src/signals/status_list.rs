@@ -36,17 +36,18 @@ const REBUILD_INTERVAL: Duration = Duration::from_millis(100);
 const TOKENS_PER_SCAN: usize = 64;
 /// Maximum cached lists. The least recently requested list is evicted first.
 const LISTS_MAX: usize = 256;
-/// A list is evicted after this many TTLs without a request.
+/// A status list is evicted from the cache if it isn't requested for this multiple of the setting
+/// `status_list_ttl_s`.
 const EVICT_AFTER_TTLS: u32 = 10;
-/// A signed list expires after this many TTLs.
+/// A signed status list expires after this multiple of the setting `status_list_ttl_s`.
 const LIFETIME_TTLS: u64 = 5;
 
 /// This node's cache of status lists.
 pub(crate) struct StatusLists {
     /// Each list with the time of its last request.
     lists: Mutex<HashMap<(TenantId, u64), (CacheSlot, Instant)>>,
-    /// Allows one build at a time of a lost list, that is, a list none of whose tokens the cluster
-    /// knows any more. Lost lists are not cached.
+    /// A status list is "lost" if the cluster no longer knows any of its tokens. Such lists are not
+    /// cached, so this semaphore lets only one be built at a time.
     lost_list_permit: Semaphore,
     /// How long a client may keep a list, in seconds.
     ttl_s: u64,
@@ -117,10 +118,12 @@ impl StatusLists {
         let ttl_s = self.ttl_s;
         let services = Arc::clone(services);
         let tenant = tenant.clone();
-        // Build in a separate task, which continues if this request is cancelled. Other callers may
-        // be waiting for the same list, and the next build reuses the checks of this one.
+        // Build the list in a separate task, which continues if this request is cancelled. The work
+        // isn't wasted: other callers may be waiting for the same list, and the next build reuses
+        // the results for the tokens already checked.
         let build_task = tokio::spawn(async move {
-            // Callers that arrive meanwhile wait here, and get the same list.
+            // Requests that arrive while the list is being built wait for this lock, and then reuse
+            // the result.
             let mut cached = slot.lock().await;
             let is_fresh = |cached: &&CachedList| cached.built_at.elapsed() < REBUILD_INTERVAL;
             if let Some(cached) = cached.as_ref().filter(is_fresh) {
@@ -158,7 +161,8 @@ impl StatusLists {
         let key = (tenant.clone(), number);
 
         let retention = Duration::from_secs(self.ttl_s) * EVICT_AFTER_TTLS;
-        // A slot with a second reference is in use, and is never evicted.
+        // If another `Arc` points to a cache entry, a request is using that entry, so don't evict
+        // it.
         lists.retain(|_, (slot, requested_at)| {
             Arc::strong_count(slot) > 1 || *requested_at + retention > now
         });
@@ -199,8 +203,8 @@ fn build_list(
     // Update the bits in short steps, until the list is complete.
     while !read_state(node, |rows, meta| list.update_step(rows, meta, tenant, TOKENS_PER_SCAN))? {}
 
-    // Reuse the signed token of an unchanged list for half of its TTL (500 ms per second of TTL).
-    // Its ETag then stays the same, and clients need not download it again.
+    // If the list is unchanged, reuse its signed JWT for half of the TTL (`ttl_s * 500`
+    // milliseconds). The ETag then stays the same, so clients need not download the list again.
     let is_reusable = |signed: &SignedList| {
         let inputs = (signed.changes, &signed.issuer);
         inputs == (list.changes(), &stored.issuer) && now.since(signed.issued_at).0 < ttl_s * 500

@@ -13,7 +13,8 @@ use tokio::sync::Notify;
 
 /// Maximum bytes of unread messages per subscriber.
 const SUBSCRIBER_BYTES_MAX: usize = 16 << 20;
-/// An empty mailbox keeps capacity for this many messages.
+/// When a subscriber's message queue becomes empty, its allocation is shrunk to hold this many
+/// messages.
 const RETAINED_CAPACITY: usize = 16;
 
 /// Counts the bytes of waiting messages.

@@ -36,7 +36,8 @@ impl TopicKind {
         if message.is_sharded { Self::Shard } else { Self::Channel }
     }
 
-    /// Returns this kind's prefix for `subscribe`, `unsubscribe` and `message`.
+    /// Returns the letter, if any, that Redis puts before `subscribe`, `unsubscribe` and `message`
+    /// for this kind of topic, as in `psubscribe`.
     pub(crate) fn prefix(self) -> &'static str {
         ["", "p", "s"][self as usize]
     }
@@ -138,8 +139,8 @@ impl Subscriptions {
             // pattern can't starve the other patterns.
             let budget =
                 Budget::new(Work((Work::STEP - spent).0 / remaining).max(PATTERN_WORK_MIN));
-            // Send keyspace events only to patterns that ask for them explicitly. Unlike in Redis,
-            // they are always enabled, and a subscriber of `*` would not expect them.
+            // Send keyspace events only to patterns that begin with `__key`. Unlike Redis, Jeton
+            // always publishes these events, and a subscriber of `*` would not expect them.
             let is_wanted = !message.is_event || pattern.starts_with(b"__key");
             if is_wanted && matches(pattern, &content.channel, &budget) {
                 send(listeners, Some(pattern));

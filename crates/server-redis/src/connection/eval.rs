@@ -35,9 +35,10 @@ fn digest_argument(name: &str, args: &[Bytes]) -> Option<String> {
 }
 
 impl Session {
-    /// Returns whether another pipelined script may join the batch in `commands`. Scripts are
-    /// batched only if this node has a long round trip for each log entry, and the connection has
-    /// no transaction or guards.
+    /// Returns whether another pipelined script may share one log entry with the scripts in
+    /// `commands`. Scripts are batched only if committing an entry takes this node a long round
+    /// trip. The connection must also have no open transaction, and must not `WATCH` a key that
+    /// doesn't exist.
     pub(super) fn can_extend_batch(&self, commands: &[Vec<Bytes>]) -> bool {
         let is_plain =
             self.transaction.is_none() && self.watched.absent_key_guards(self.db).is_empty();
@@ -45,14 +46,15 @@ impl Session {
         is_far && is_plain && is_eval(&commands[0]) && commands.len() < BATCH_SCRIPTS_MAX
     }
 
-    /// Runs the leading scripts of a pipeline in one log entry, and returns their replies. Returns
-    /// `None` if the caller must run the first script separately, which also reports any error with
-    /// it.
+    /// Runs as many of a pipeline's first scripts as can share one log entry, and returns their
+    /// replies. Returns `None` if the scripts can't be batched. The caller must then run the first
+    /// script by itself, which also reports any error in that script.
     pub(super) async fn run_script_batch(
         &mut self,
         commands: &[Vec<Bytes>],
     ) -> Option<Vec<RedisAnswer>> {
-        // If a previous batch left admitted scripts behind, run only those.
+        // If some scripts passed the rate limits for the previous batch but did not fit into it,
+        // run only those scripts now.
         let mut permits = std::mem::take(&mut self.pending_permits);
         let commands = match permits.len() {
             0 if commands.len() < 2 => return None,
@@ -140,8 +142,8 @@ impl Session {
                 .await?
             {
                 Some(replies) => break replies,
-                // A watched key has changed. Record that, and run the script again without the
-                // guards.
+                // The script did not run, because a key under `WATCH` has changed. Remember that
+                // `EXEC` must fail, and retry the script without checking the watched keys.
                 None => self.watched.is_changed = true,
             }
         };
@@ -191,8 +193,9 @@ impl Session {
         })
     }
 
-    /// Runs a script or a transaction, after earlier jobs on the same first key. Returns `Ok(None)`
-    /// if one of the `guards` failed.
+    /// Runs a script, or a transaction with scripts. It first waits for earlier scripts that
+    /// declare the same first key. Returns `Ok(None)` without running anything if a watched key in
+    /// `guards` has changed.
     pub(crate) async fn run_scripts(
         &self,
         permit: &Permit,

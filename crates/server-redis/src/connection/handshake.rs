@@ -39,7 +39,8 @@ impl Session {
                 ("ping", []) => {
                     return Some(Ok(transaction.push_reply(RedisAnswer::Word("PONG".into()))));
                 }
-                // A no-op here: `EXEC` checks the watched keys before it runs anything.
+                // Inside `MULTI`, `UNWATCH` has no effect, because `EXEC` checks the watched keys
+                // before it runs any queued command.
                 ("unwatch", _) => return Some(Ok(transaction.push_reply(RedisAnswer::Ok))),
                 ("ping" | "echo", [message]) => {
                     return Some(Ok(
@@ -71,7 +72,8 @@ impl Session {
             ("multi", _) if self.transaction.is_some() => {
                 Err(RedisError::new("ERR MULTI calls can not be nested"))
             }
-            // Requires a login, because queued commands take memory.
+            // `MULTI` requires that the client has logged in, because the commands that it queues
+            // take memory.
             ("multi", _) => match self.authorize().await {
                 Ok(tenant) => {
                     self.transaction =

@@ -1,4 +1,5 @@
-//! Runs commands on keys: as one linearizable read if all of them only read, or else as one entry.
+//! Runs Redis commands on keys. Pipelined commands run together: as one linearizable read if none
+//! of them writes, and otherwise as one log entry.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,17 +24,19 @@ use crate::proposal::{
     COMMAND_TIMEOUT, GuardedResult, METHOD, check_level, check_not_stalled, propose, random,
 };
 
-/// Maximum commands per group.
+/// The maximum number of pipelined commands that run together in one read or log entry.
 const GROUP_COMMANDS_MAX: usize = 1_000;
-/// A group runs once its arguments reach this many bytes. The limit is low enough that a final
-/// command of the maximum size still fits into the log entry.
+/// A group of pipelined commands is run as soon as its arguments reach this many bytes. The limit
+/// is low enough that the group fits into one log entry even if its last command has the maximum
+/// size.
 const GROUP_BYTES_MAX: usize = 32 * 1024;
 
-/// Consecutive pipelined requests that run together.
+/// Consecutive pipelined Redis commands that run together, as one read or as one log entry.
 #[derive(Default)]
 pub(crate) struct CommandGroup {
-    /// One slot per request, in order. `Some` holds a reply that is already known. Each `None`
-    /// stands for the reply of one command in `steps`.
+    /// One element per request, in order. `Some` holds a reply that is known without running a
+    /// command, such as a syntax error. Each `None` is a placeholder for the reply of the next
+    /// command in `steps`.
     replies: Vec<Option<RedisAnswer>>,
     steps: Vec<RedisCommand>,
     specs: Vec<&'static RedisCommandSpec>,
@@ -41,12 +44,13 @@ pub(crate) struct CommandGroup {
     bytes: usize,
     /// The result of checking the client's login, which is done once for a group.
     tenant: Option<Result<TenantId, RedisError>>,
-    /// One permit per step. The steps count as in flight until their permits are dropped.
+    /// One permit for each command in `steps`. A command counts towards the limit on requests in
+    /// flight until its permit is dropped.
     permits: Vec<Permit>,
-    /// The earliest time at which rate-limit refusals may be sent.
+    /// The earliest time at which this group's rate-limit errors may be sent to the client.
     delay_until: Option<Instant>,
-    /// The session keys that the group's steps may log out. Only keys under a `redis_subjects` rule
-    /// with `names=unique` are included.
+    /// The keys of the web sessions that this group's commands write, and so might log out. Only
+    /// keys that match a `redis_subjects` rule with `names=unique` are tracked.
     sessions: BTreeSet<Bytes>,
 }
 
@@ -84,9 +88,10 @@ impl Session {
         // their individual outcome.
         let flushes = step.flushes();
 
-        // Start a new group before saving a session that this group has already written. Owners are
-        // derived from the values at the end of a log entry, so a save in the same entry would hide
-        // a logout. This can happen because an app's concurrent requests share one connection.
+        // If this group has already written a web session's key, start a new group before saving
+        // that key again. A logout is detected from the key's value at the end of a log entry, so a
+        // later save in the same entry would hide the logout. Both writes can arrive together,
+        // because an app's concurrent requests share one connection.
         let may_close =
             |name: &&Bytes| spec.writes && self.server.subjects.matches_unique_name_rule(name);
         let sessions: Vec<Bytes> = spec.names(words).filter(may_close).cloned().collect();
@@ -128,14 +133,15 @@ impl Session {
         if flushes || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
     }
 
-    /// Fails if the cluster's level doesn't support the command yet. Checking each command here
-    /// keeps it from failing its whole group.
+    /// Fails if the cluster's level doesn't support the command yet. Each command is checked before
+    /// it joins a group of pipelined commands, so that it can't make the whole group fail.
     fn require_level(&self, step: RedisCommand) -> Result<RedisCommand, RedisError> {
         check_level(&self.server.services()?.node, &step).map(|()| step)
     }
 
-    /// Admits a command of an authorized client. A rate-limit error comes with the time until which
-    /// its reply must be delayed.
+    /// Applies the rate limits to one command of a client that is logged in, and returns a permit
+    /// to run it. If the command is rate limited, the error comes with the earliest time at which
+    /// it may be sent to the client.
     pub(super) fn admit(
         &self,
         tenant: &TenantId,
@@ -154,7 +160,8 @@ impl Session {
         })
     }
 
-    /// Admits a script, transaction or scan, each of which counts as one operation.
+    /// Applies the rate limits to a script, a transaction or a scan, and returns a permit to run
+    /// it. Each counts as one operation, however many keys it uses.
     pub(crate) async fn admit_operation(
         &self,
         tenant: &TenantId,
@@ -163,8 +170,8 @@ impl Session {
         self.admit_or_delay(tenant, LimitPolicy::Always, flushes).await
     }
 
-    /// Admits a command. If it is rate limited, waits for the required delay before returning the
-    /// error.
+    /// Applies the rate limits to a command, and returns a permit to run it. If the command is rate
+    /// limited, sleeps before returning the error, to slow the client down.
     pub(super) async fn admit_or_delay(
         &self,
         tenant: &TenantId,
@@ -180,7 +187,7 @@ impl Session {
         }
     }
 
-    /// Runs a group, and writes all its replies.
+    /// Runs a group of pipelined commands, and writes their replies in request order.
     pub(crate) async fn run_group(
         &mut self,
         group: &mut CommandGroup,
@@ -194,7 +201,8 @@ impl Session {
             sleep_until(not_before).await;
         }
 
-        // The replies may exceed the size limit of one run, so repeat until all steps have run.
+        // `run_steps` stops early once the replies reach their size limit, so call it until all
+        // commands have run.
         let mut replies = replies.into_iter().peekable();
         while let (Some(Ok(tenant)), Some(permit), false) =
             (&tenant, permits.first(), steps.is_empty())
@@ -202,8 +210,8 @@ impl Session {
             let mut results = self.run_steps(permit, tenant, &steps, writes).await;
             let first = specs[specs.len() - steps.len()];
             if writes && !first.writes && results.as_ref().is_ok_and(Vec::is_empty) {
-                // The first step only reads, and its reply is too large for a log entry. Run it
-                // alone as a read, which allows larger replies.
+                // The first command only reads, and its reply exceeds the size limit for commands
+                // in a log entry. Run it alone as a read, for which the limit is higher.
                 results = self.run_steps(permit, tenant, &steps[..1], false).await;
             }
 
@@ -224,7 +232,8 @@ impl Session {
                 self.send_reply(out, reply).await?;
             }
             if !steps.is_empty() {
-                // Flush now: the remaining steps may be throttled.
+                // Send the replies so far, because the remaining commands may be delayed by
+                // throttling.
                 out.send().await?;
             }
         }
@@ -258,8 +267,8 @@ impl Session {
         out.write_reply(self.version, send_reply).await
     }
 
-    /// Runs `steps` in order until their replies reach the size limit. Returns one reply for each
-    /// step that ran.
+    /// Runs the commands in `steps` in order, and stops early if their replies reach the size
+    /// limit. Returns one reply for each command that ran.
     pub(super) async fn run_steps(
         &mut self,
         permit: &Permit,
@@ -276,8 +285,8 @@ impl Session {
             };
             match self.run_keys(permit, tenant, run, writes).await? {
                 Some(results) => return Ok(results),
-                // A watched key has changed. Record that, and run the steps again without the
-                // guards.
+                // The commands did not run, because a key under `WATCH` has changed. Remember that
+                // `EXEC` must fail, and retry the commands without checking the watched keys.
                 None => self.watched.is_changed = true,
             }
         }
@@ -305,8 +314,9 @@ impl Session {
             return as_entry(run).await;
         }
 
-        // If this node lags, submit the read as a log entry instead of waiting to catch up. If the
-        // replies are too large for an entry, fall back to the local read below.
+        // If this node lags behind the leader, submit the read as a log entry instead of waiting to
+        // catch up. If the replies exceed the size limit for a log entry, fall back to the ordinary
+        // read below.
         if services.node.lags() && check_not_stalled(&services.node, self.received_at).is_ok() {
             let results = as_entry(run.clone()).await?;
             let needed = if run.whole { run.steps.len() } else { 1 };
@@ -355,14 +365,17 @@ impl Session {
     }
 }
 
-/// Reads a tenant's keys after a barrier.
+/// Reads a tenant's Redis keys from this node's state, and throttles expensive reads. Unless it
+/// comes from `local_reader`, it sees every write that was acknowledged before its creation.
 pub(crate) struct KeyReader<'a> {
     pub(crate) reads: PacedReads<'a>,
     now: UnixMs,
 }
 
 impl KeyReader<'_> {
-    /// Runs `query` once the read pacer allows it, passing the rows and the time for expiry checks.
+    /// Waits until the throttling of expensive reads allows another read, and then runs `query`.
+    /// The query gets the state's rows, and the time against which to check whether keys have
+    /// expired.
     pub(crate) async fn read_rows<T>(
         &self,
         query: impl FnOnce(&MeteredRows<'_, '_>, UnixMs) -> Result<T, Error>,

@@ -57,7 +57,8 @@ impl Session {
             if spec.writes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
         let permit = self.admit_or_delay(&tenant, limit_policy, false).await?;
 
-        // Try all keys at once if possible. Whenever a part proves too large, reduce the part size.
+        // First try all keys in one command, if they fit into a request. Whenever a command turns
+        // out too large, retry with fewer keys per command.
         let mut part_size = if fits_a_request(keys) { keys.len() } else { KEYS_PER_PART_MAX };
         let mut done_count = 0;
         let mut sum = 0;

@@ -1,5 +1,5 @@
-//! `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`: read the names of keys page by page. Each page has
-//! a budget of its own, and costly pages are paced.
+//! Handles `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`, which read key names page by page. Each page
+//! has its own work budget, and expensive pages are throttled.
 
 use bytes::Bytes;
 use futures::future::OptionFuture;
@@ -23,8 +23,9 @@ const PAGE_ROWS_MAX: usize = 64;
 /// Upper limit for the `COUNT` option of `SCAN`.
 const COUNT_MAX: usize = 1_000;
 
-/// The allowance of pattern-matching steps per byte of a key name. Short names count as 1,024
-/// bytes. Steps beyond the allowance are charged to a budget for the whole command.
+/// Matching a pattern against a key name may take this many steps per byte of the name for free. A
+/// name counts as at least 1,024 bytes. Further steps are charged to a budget that all keys of the
+/// command share.
 const FREE_STEPS_PER_BYTE: usize = 3;
 
 /// The filters of a scan.
@@ -39,7 +40,8 @@ struct ScanOptions<'a> {
 struct KeyScanner<'a> {
     reader: KeyReader<'a>,
     db: u8,
-    /// The command's budget for pattern matching beyond the allowance of [`FREE_STEPS_PER_BYTE`].
+    /// The work that the whole command may spend on pattern matching, in addition to the free steps
+    /// for each key name (see [`FREE_STEPS_PER_BYTE`]).
     excess_budget: Budget,
 }
 
@@ -94,7 +96,8 @@ impl Session {
     ) -> CommandResult {
         let _permit = self.admit_operation(tenant, false).await?;
 
-        // `KEYS` and `DBSIZE` read the whole database, so they also need a permit for a full scan.
+        // `KEYS` and `DBSIZE` read the whole database, so only a few of them may run at once for a
+        // tenant. Wait for a permit.
         let scan_permit = self.server.full_scans.acquire(tenant, 1);
         let scan_permit =
             matches!(name, "keys" | "dbsize").then(|| timeout(COMMAND_TIMEOUT, scan_permit));

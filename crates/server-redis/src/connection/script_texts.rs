@@ -73,8 +73,8 @@ impl Session {
             .map(into_text)
     }
 
-    /// Runs commands in the hidden database of loaded scripts. Returns an empty list if the
-    /// cluster's level doesn't support stored scripts yet.
+    /// Runs commands in the internal Redis database in which `SCRIPT LOAD` stores scripts. Returns
+    /// no replies if the cluster's level doesn't support stored scripts yet.
     async fn run_on_script_store(
         &self,
         permit: &Permit,
@@ -111,8 +111,8 @@ impl Session {
                 let delete = AnyCommand::Delete { names: vec![SCRIPTS_KEY] }.into();
                 self.run_on_script_store(&permit, tenant, vec![delete], true).await?;
                 cache.lock().flush(tenant);
-                // This empty read waits until this node has applied the deletion. The leader's
-                // reply may have arrived before that.
+                // The leader may confirm the deletion before this node has applied it. A
+                // linearizable read without commands waits until this node has applied it, too.
                 self.run_on_script_store(&permit, tenant, Vec::new(), false)
                     .await
                     .map(|_| RedisAnswer::Ok)
@@ -142,8 +142,8 @@ impl Session {
         let add = vec![HashCommand::SetNew { name: SCRIPTS_KEY, field, value }.into()];
         let is_stored = has_capacity
             && match self.run_on_script_store(permit, tenant, add, true).await {
-                // If the disk is full, only cache the script, so that it can still read and delete
-                // keys.
+                // If the disk is full, cache the script instead of storing it. Clients can then
+                // still run scripts that read or delete keys.
                 Err(error) if error.to_string().starts_with("OOM") => false,
                 stored => !stored?.is_empty(),
             };
@@ -154,8 +154,9 @@ impl Session {
         Ok(RedisAnswer::Text(digest.into()))
     }
 
-    /// Checks a script's syntax by running it with a `return` prepended. It takes the normal
-    /// execution path, because compiling also needs a script thread and a budget.
+    /// Checks a script's syntax by running it with a `return` prepended, so that it is compiled but
+    /// does nothing. It is scheduled like any other script, because compiling needs the same
+    /// threads and resource limits.
     async fn check_syntax(
         &self,
         permit: &Permit,

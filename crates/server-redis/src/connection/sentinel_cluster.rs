@@ -81,8 +81,8 @@ impl Session {
         Ok((local.ok_or_else(|| RedisError::new(message))?, others))
     }
 
-    /// Returns the reply to `WAIT`: the size of a majority minus one. At least that many other
-    /// nodes have each acknowledged write on disk.
+    /// Returns the reply to `WAIT`, which is the size of a majority minus one. Every acknowledged
+    /// write is on the disks of at least that many other nodes.
     pub(crate) fn durable_replicas(&self) -> Result<usize, RedisError> {
         let status = self.server.services_if_serving()?.node.status();
         Ok(status.members.iter().filter(|member| member.voter).count() / 2)

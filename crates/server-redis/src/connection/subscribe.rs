@@ -104,7 +104,8 @@ impl Session {
         Ok(())
     }
 
-    /// Admits a subscription change, and waits until all earlier messages are in the mailbox.
+    /// Prepares a subscribe or unsubscribe command. Checks the client's permission and rate limits,
+    /// and waits until all messages published earlier have been queued for this connection.
     async fn prepare_change(&mut self) -> Result<(), RedisError> {
         let admission = async {
             let tenant = self.authorize().await?;
@@ -115,8 +116,8 @@ impl Session {
         let (tenant, _permit) =
             admission.await.inspect_err(|_| self.should_close = self.tenant.is_some())?;
 
-        // Ignore a failure to catch up: if there is no leader, `check_subscriber` closes the
-        // connection.
+        // Ignore a failure to catch up with the leader. If there is no leader, `check_subscriber`
+        // will close the connection.
         let _ = catch_up(&self.server.services()?.node, Instant::now() + COMMAND_TIMEOUT).await;
 
         let channels = &self.server.channels;
@@ -223,7 +224,8 @@ impl Session {
             (reply, budget.spent())
         };
 
-        // The command reads no rows, but its work counts towards the tenant's read pacing.
+        // `PUBSUB` reads no stored rows. Still charge its work as a read, so that it counts when
+        // the tenant's expensive reads are throttled.
         let reader = self.local_reader(tenant, "redis channels")?;
         let paced_reply = reader.read_rows(|rows, _| {
             rows.spend(work);

@@ -21,7 +21,8 @@ use crate::scripts::Item;
 
 /// Maximum commands per transaction.
 const MULTI_COMMANDS_MAX: usize = 10_000;
-/// Maximum argument bytes per transaction, which must fit into one entry.
+/// The maximum total size of the arguments in one transaction, in bytes. The whole transaction must
+/// fit into one log entry.
 const MULTI_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
 /// Maximum watched keys per connection.
 const WATCHED_KEYS_MAX: usize = 1_000;
@@ -105,7 +106,8 @@ impl Transaction {
 /// The keys that a connection watches.
 #[derive(Default)]
 pub(crate) struct WatchedKeys {
-    /// Each key's database and guard.
+    /// For each watched key, its database number, and the condition that detects a change of the
+    /// key.
     keys: Vec<(u8, RedisKeyGuard)>,
     memory: Option<Claim>,
     /// Whether `EXEC` must fail, because a watched key has changed or a `WATCH` has failed.
@@ -113,9 +115,9 @@ pub(crate) struct WatchedKeys {
 }
 
 impl WatchedKeys {
-    /// Returns the guards of watched keys that didn't exist at `WATCH`. Commands between `WATCH`
-    /// and `MULTI` must check these guards. Otherwise such a key could be created, read by this
-    /// client, and deleted again, and `EXEC` would not notice.
+    /// Returns the conditions that detect the creation of watched keys that didn't exist at
+    /// `WATCH`. Every command between `WATCH` and `MULTI` must check them. Otherwise such a key
+    /// could be created, read by this client, and deleted again, and `EXEC` would not notice.
     pub(crate) fn absent_key_guards(&self, db: u8) -> Vec<RedisKeyGuard> {
         let keys =
             self.keys.iter().filter(|(key_db, guard)| *key_db == db && guard.changed.is_none());

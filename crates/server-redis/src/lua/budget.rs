@@ -17,7 +17,8 @@ use jeton_storage::background;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
-/// Maximum steps: Lua instructions, and other work of similar cost.
+/// The maximum number of steps that a script may take. A step is one Lua instruction, or other work
+/// of similar cost.
 pub(super) const SCRIPT_STEPS_MAX: usize = 25_000_000;
 /// Maximum CPU time.
 const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
@@ -47,8 +48,8 @@ impl DisconnectFlag {
         self.is_disconnected.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the disconnect stopped a script. If so, the client's later commands must not
-    /// run.
+    /// Returns whether a script was aborted because its client had disconnected. If so, the
+    /// commands that the client pipelined after that script must not run.
     pub(crate) fn has_stopped_script(&self) -> bool {
         self.has_stopped_script.load(Ordering::Relaxed)
     }
@@ -164,7 +165,8 @@ impl ScriptBudget {
         Ok(())
     }
 
-    /// Charges for part of a reply before it is built.
+    /// Counts `bytes` towards the script's limit on reply size. Call this before allocating that
+    /// part of the reply.
     pub(crate) fn charge_reply(&self, bytes: usize) -> mlua::Result<()> {
         if try_deduct(&self.reply_bytes_left, bytes) {
             return Ok(());
@@ -192,13 +194,15 @@ impl ScriptBudget {
         self.refuse(RedisError::over_limit(limit, &message))
     }
 
-    /// Exhausts the budget, keeping any earlier refusal. Returns the error that stops Lua.
+    /// Marks the script's budget as exhausted, with `refusal` as the error for the client unless an
+    /// error was already recorded. Returns the internal error that stops Lua.
     pub(crate) fn refuse(&self, refusal: RedisError) -> mlua::Error {
         self.refusal.get_or_init(|| refusal);
         stop_error()
     }
 
-    /// Returns the refusal that exhausted the budget, if any.
+    /// Returns the error to send to the client if the script has been stopped, for example for
+    /// exceeding a limit.
     pub(crate) fn refusal(&self) -> Option<&RedisError> {
         self.refusal.get()
     }

@@ -13,9 +13,10 @@ use super::budget::ScriptBudget;
 pub(super) const LIBRARY: &str = "library";
 /// Lua's out-of-memory message.
 const OUT_OF_MEMORY_MESSAGE: &str = "not enough memory";
-/// The steps charged for raising and catching one error.
+/// The number of steps that raising and catching one error costs a script's budget.
 const ERROR_STEPS: usize = 200;
-/// The registry key that holds the value of a [`Rethrown`].
+/// The key in Lua's registry under which a script's error value waits while a
+/// [`RethrownScriptError`] passes through Rust code.
 const RETHROWN_REGISTRY_KEY: &str = "rethrown";
 
 /// A placeholder error that carries a script's error through a Rust function. The actual error may
@@ -41,8 +42,9 @@ pub(super) fn to_script_error(
         return Err(budget.exceed_memory());
     }
 
-    // Charge for the error's text. It lives outside Lua's memory limit until it is collected, and
-    // its traceback may contain very long names from the script.
+    // Charge the error's text to the script's budget. The text is held in Rust memory, which Lua's
+    // memory limit doesn't cover, until Lua collects the error. Its traceback may contain very long
+    // names from the script.
     let text = error.to_string();
     budget.charge_copy(text.len())?;
 

@@ -38,14 +38,16 @@ const REMOVED_GLOBALS: [&str; 10] = [
     "load",
     "print",
     "collectgarbage",
-    // These would change the environment that other functions rely on.
+    // These would let a script read or replace the global variables that other functions see.
     "getfenv",
     "setfenv",
-    // The budget hook covers neither coroutines nor finalizers.
+    // These would let code run in coroutines or finalizers, where the hook that enforces the
+    // script's limits is not called.
     "coroutine",
     "newproxy",
 ];
-/// The number of bytes charged as one step when Lua parses a string as a number.
+/// Parsing a string as a number costs a script one step of its budget for every `DIGITS_PER_STEP`
+/// bytes.
 const DIGITS_PER_STEP: usize = 4;
 
 /// Sandboxes Lua's globals, and returns the read-only view that scripts use. Later additions to
@@ -77,8 +79,9 @@ pub(super) fn create_environment(
     let view = read_only(lua, globals)?;
     globals.set("_G", &view)?;
 
-    // Give the interpreter itself an empty table of globals. Every traceback searches the tables in
-    // it, and a script could make that slow by filling the `string` table.
+    // Leave the interpreter's own table of globals empty, since scripts use `view` instead. Lua
+    // searches all tables among those globals for every traceback, and a script could make that
+    // search slow by adding entries to the `string` table.
     lua.set_globals(lua.create_table()?)?;
     Ok(view)
 }

@@ -12,9 +12,11 @@ use super::budget::ScriptBudget;
 const CAPTURES_MAX: usize = 32;
 /// Maximum recursion depth. Each capture and repeated item takes stack space.
 const DEPTH_MAX: usize = 1_000;
-/// Steps are accumulated up to this number before they are charged to the budget.
+/// The matcher counts up to this many steps locally, and then charges them to the script's budget
+/// all at once.
 const CHARGE_BATCH_STEPS: usize = 4_096;
-/// The number of compared or searched bytes that is charged as one step.
+/// Comparing or searching text costs a script one step of its budget for every `BYTES_PER_STEP`
+/// bytes.
 pub(super) const BYTES_PER_STEP: usize = 16;
 
 /// An error that aborts matching.
@@ -37,7 +39,8 @@ pub(super) enum Capture {
 /// The end offset of a match, or `None` if there is no match.
 type MatchResult = Result<Option<usize>, MatchError>;
 
-/// An offset in the pattern, with the number of repeated items before it.
+/// An offset in the pattern, and the number of repetitions (items such as `a*`) that precede that
+/// offset.
 #[derive(Clone, Copy)]
 struct PatternCursor {
     offset: usize,
@@ -50,7 +53,8 @@ pub(super) struct Matcher<'a> {
     pattern: &'a [u8],
     budget: &'a ScriptBudget,
     captures: Vec<Capture>,
-    /// For each repeated item, the text offsets from which matching is known to fail.
+    /// For each repetition in the pattern, such as `a*`, the text offsets from which matching has
+    /// already failed.
     failures: Vec<Range<usize>>,
     /// Whether failures are memoized. They aren't for a pattern with a back reference, whose result
     /// also depends on the captures.
@@ -184,7 +188,8 @@ impl<'a> Matcher<'a> {
             return Ok(None);
         }
 
-        // Consume as many bytes as possible, but stop before offsets that are known to fail.
+        // Consume as many bytes as possible, but stop before any offset from which an earlier
+        // attempt to match has already failed.
         let mut known_end = 0;
         while self.matches_class(end, class)? {
             if end + 1 == failing_offsets.start {

@@ -21,7 +21,8 @@ pub(super) struct Patterns {
     pub(super) pcall: Function,
     /// A Lua function that looks up a key in a table: `function(table, key) return table[key] end`.
     pub(super) index: Function,
-    /// Binds two arguments to a function, and returns the closure.
+    /// A Lua function that takes a function and two arguments, and returns a closure that calls the
+    /// function with those arguments.
     pub(super) bind: Function,
 }
 
@@ -92,9 +93,9 @@ impl Patterns {
     }
 
     fn gmatch(&self, lua: &Lua, args: &Arguments<'_>) -> mlua::Result<MultiValue> {
-        // The text and pattern are bound to the iterator in Lua, instead of being captured by the
-        // Rust closure. Rust can hold only a few thousand references to Lua values, and closures
-        // are only freed by garbage collection.
+        // Store the text and the pattern in a Lua closure around the iterator, not in the Rust
+        // closure. Rust can hold only a few thousand references to Lua values, and those in a Rust
+        // closure are released only when Lua collects garbage.
         let text = args.text(1)?;
         let pattern = args.text(2)?;
         let budget = Rc::clone(&self.budget);
@@ -246,7 +247,8 @@ impl<'a> Match<'a> {
         Ok(range.map(|range| Self { lua, text, range, captures }))
     }
 
-    /// Returns a capture. Without captures, the whole match counts as the first.
+    /// Returns the capture group with this index. If the pattern has no capture groups, the whole
+    /// match counts as the first group.
     fn capture(&self, index: usize) -> mlua::Result<CaptureValue<'a>> {
         match self.captures.get(index) {
             Some(Capture::Text(start, end)) => Ok(CaptureValue::Text(&self.text[*start..*end])),

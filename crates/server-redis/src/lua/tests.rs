@@ -118,7 +118,8 @@ fn cjson_encodes_and_decodes() {
 /// times.
 const LARGE: &str = "local s, t = ('0'):rep(1024):rep(4096), {} for i = 1, 100 do t[i] = s end ";
 
-/// Returns Lua code for a table with 30 elements and a length of half a billion.
+/// Returns Lua code that builds a table with only 30 elements, at the indexes 1, 2, 4, 8 and so on.
+/// Lua's `#` reports its length as half a billion.
 fn sparse_table_code() -> String {
     let entries: Vec<_> = (0..30).map(|power| format!("[{}] = 1", 1_u32 << power)).collect();
     format!("local t = {{{}}} ", entries.join(", "))
@@ -216,7 +217,8 @@ fn interpreter_shares_budget_and_caches_compiled_scripts() {
     let budget = Rc::new(ScriptBudget::with_limits(200_000, AMPLE_TIME_LIMIT));
     let interpreter = interpreter(&budget);
 
-    // Compiling this script costs half of the budget, so repeating it works only if it is cached.
+    // Compiling this script uses half of the step budget. So it can run a hundred times only if it
+    // is compiled just once.
     let long = script(&format!("return 1 --{}", "-".repeat(100_000)));
     for _ in 0..100 {
         assert_eq!(interpreter.run(&long), RedisAnswer::Int(1));
@@ -238,7 +240,8 @@ fn budget_can_run_out_at_any_step() {
                 return {(cjson.encode(t):gsub('%d', {})), redis.call('echo', 'a')}";
     let full_reply = run(text);
 
-    // Raise the limit until the script completes. Each earlier run must report the step limit.
+    // Raise the step limit until the script completes. Every run with a lower limit must fail with
+    // `SCRIPT_STEPS_MAX`, and not with another error.
     let mut steps = 0;
     while run_with_limits(steps, AMPLE_TIME_LIMIT, text) == "SCRIPT_STEPS_MAX" {
         steps += BUDGET_CHECK_INTERVAL as usize;

@@ -1,5 +1,6 @@
-//! Converts between Lua values and the arguments and replies of commands. Every copy is charged
-//! first, since a table or call can contain the same string many times.
+//! Converts between Lua values and the arguments and replies of Redis commands. Each string is
+//! charged to the script's budget before it is copied, because a table or an argument list can
+//! refer to the same large string many times.
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;

@@ -36,54 +36,62 @@ use crate::time::{time_reply, unique_micros};
 /// Maximum encoded size of a batch's write commands. It allows one command of the maximum request
 /// size.
 const SCRIPT_WRITTEN_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
-/// A batch counts as small, and may take more jobs, up to this many bytes. The limit applies
-/// separately to its steps plus guards, and to the replies of its steps.
+/// More scripts may join a batch only while two sizes are each at most this many bytes. One is the
+/// size of the batch's write commands plus its conditions on the keys read (guards). The other is
+/// the size of those commands' replies.
 const SMALL_BATCH_BYTES: usize = 64 * 1024;
 /// A batch takes no more jobs once the replies to its clients reach this many bytes.
 const BATCH_REPLY_BYTES_MAX: usize = 1 << 20;
-/// The CPU time per job that is not charged to the tenant, because ordinary requests aren't charged
-/// either.
+/// The CPU time that each script or transaction may use without it counting towards its tenant's
+/// throttling. The CPU time of ordinary commands doesn't count either.
 const FREE_CPU_TIME: Duration = Duration::from_millis(1);
 
-/// The outcome of running a batch.
+/// The result of running several clients' scripts together: their replies, and the writes and
+/// preconditions of the log entry to propose.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// The results of the first jobs, at least one. The remaining jobs go into the next batch.
+    /// One result for each job that ran, in order. At least the first job runs, and jobs without a
+    /// result go into the next batch.
     pub(super) replies: Vec<GuardedResult>,
     pub(super) reply_bytes: usize,
     pub(super) guards: Vec<RedisKeyGuard>,
     pub(super) steps: Vec<RedisCommand>,
-    /// Processor time that the tenant is charged for.
+    /// The CPU time that this batch adds to its tenant's usage, by which slow scripts are
+    /// throttled.
     pub(super) charged_cpu_time: Duration,
-    /// Size-limit errors that scripts caught instead of returning them. They still count in the
-    /// metrics.
+    /// Errors about exceeded size limits that scripts caught, so that no client sees them. They are
+    /// collected here to be counted in the metrics.
     pub(super) caught_refusals: Vec<RedisError>,
-    /// Whether a collection changed while its pages were being read. The jobs must then run again.
+    /// Whether a large value, such as a hash, changed while it was being read page by page. The
+    /// scripts may then have seen inconsistent data, and must run again.
     pub(super) is_torn: bool,
 }
 
-/// The draft and counters that the scripts of a batch share.
+/// The state that the scripts of a batch share: an uncommitted copy of the keys that they use (the
+/// draft), their write commands, and size counters.
 struct BatchState {
     draft: Draft<'static>,
     steps: Vec<RedisCommand>,
-    /// The encoded size of `steps`, in bytes.
+    /// The encoded size of the write commands in `steps`, in bytes.
     written_bytes: usize,
-    /// The size of the replies of `steps`, in bytes.
+    /// The total size of the replies to the write commands in `steps`, in bytes.
     reply_bytes: usize,
-    /// Whether a limit of the draft or of the entry was reached.
+    /// Whether the batch has reached a limit on its work or on the size of its log entry.
     is_full: bool,
     read_only: bool,
     /// The result of the current script's first `TIME` call, in microseconds. Later calls return
     /// the same value.
     time: Option<u64>,
-    /// The last size refusal that the current script has received.
+    /// The latest error about an exceeded size limit that a command returned to the current script.
     refusal: Option<RedisError>,
-    /// Size refusals that the current job's scripts caught and did not return.
+    /// Errors about exceeded size limits that the current job's scripts caught instead of returning
+    /// them to the client.
     caught_refusals: Vec<RedisError>,
 }
 
 impl Batch {
-    /// Runs jobs in order over `draft`, until a job fails or the batch is full.
+    /// Runs the scripts and transactions in `jobs` in order against `draft`, an uncommitted copy of
+    /// the keys. Stops when a job fails or the batch is full.
     pub(super) fn run(draft: Draft<'static>, jobs: &[Arc<Job>]) -> Self {
         let state = Rc::new(RefCell::new(BatchState::new(draft)));
         let mut batch = Self::default();
@@ -99,8 +107,8 @@ impl Batch {
             let is_first = batch.replies.is_empty();
             let replies = match (budget.refusal(), result) {
                 (None, Ok(replies)) => replies,
-                // Earlier jobs used part of the limit, so this job gets another chance in the next
-                // batch.
+                // The job reached a limit that it shares with the earlier jobs of this batch.
+                // Instead of failing it, run it again as the first job of the next batch.
                 _ if state.is_full && !is_first => break,
                 (refusal, _) => {
                     batch.replies.push(Err(refusal.cloned().unwrap_or_else(super::not_run_error)));
@@ -119,12 +127,13 @@ impl Batch {
             batch.guards = guards;
             batch.caught_refusals.append(&mut state.caught_refusals);
 
-            // Drop the steps if they changed nothing, to save a log entry. This is common when
-            // clients repeatedly try to take a lock that is held.
+            // If the write commands changed no key, drop them, so that no log entry is needed. This
+            // is common when clients repeatedly try to take a lock that is held.
             step_count = if state.draft.is_unchanged() { 0 } else { state.steps.len() };
 
-            // End the batch after a possible logout. If a later job saved the session again in the
-            // same log entry, the logout would go unnoticed.
+            // End the batch if this job may have logged a user out of a web session. If a later job
+            // saved that session again in the same log entry, the cluster would not detect the
+            // logout.
             if state.draft.may_block_key_name() {
                 break;
             }
@@ -136,14 +145,16 @@ impl Batch {
             }
         }
 
-        // Leave out the steps of a job that failed or was discarded.
+        // Keep only the write commands of the jobs that completed. Any further commands come from a
+        // job that failed or was deferred to the next batch.
         batch.steps = std::mem::take(&mut state.borrow_mut().steps);
         batch.steps.truncate(step_count);
         batch
     }
 }
 
-/// Runs one job, and returns its replies, or `None` if a guard failed.
+/// Runs one script or transaction, and returns its replies. Returns `None` if a key that its client
+/// watches has changed.
 fn run_job(
     state: &Rc<RefCell<BatchState>>,
     job: &Job,
@@ -172,8 +183,9 @@ fn run_job(
             Item::Script(script) => {
                 state.borrow_mut().begin_script(script.only_reads);
                 let reply = interpreter.run(script);
-                // An error that passes through Lua keeps only its text. If the script returned the
-                // refusal that it received, restore the original, which names the limit.
+                // An error that passes through Lua keeps only its text. If the script returns the
+                // text of a size-limit error that it received, substitute the original error, which
+                // also identifies the limit.
                 let mut state = state.borrow_mut();
                 match (reply, state.refusal.take()) {
                     (RedisAnswer::Error(RedisError::Said(message)), Some(refusal))
@@ -233,13 +245,14 @@ impl BatchState {
     ) -> mlua::Result<bool> {
         let guards_hold =
             self.draft.guards_hold(guards).map_err(|error| abort_job(budget, &error))?;
-        // If the draft's work budget ran out, not all guards were checked, so the result can't be
+        // If the work budget ran out, some watched keys were not checked, so `guards_hold` can't be
         // trusted.
         self.is_full = self.draft.budget().is_spent();
         if self.is_full { Err(budget.refuse(RedisError::TooCostly)) } else { Ok(guards_hold) }
     }
 
-    /// Runs a key command, and records it as a step if it writes.
+    /// Runs a Redis command against the batch's uncommitted copy of the keys. If the command
+    /// writes, also records it for the batch's log entry.
     fn run(
         &mut self,
         command: &RedisCommand,
@@ -316,7 +329,8 @@ impl BatchState {
         }
 
         match spec.parse(&words[1..], random()) {
-            // A flush must be audited with its caller, so scripts can't run one.
+            // Scripts may not call `FLUSHDB` or `FLUSHALL`, because the audit log must record each
+            // of these commands with its caller.
             Ok(command) if command.flushes() => {
                 Ok(command_table::not_allowed_in_script(&name).into())
             }
@@ -328,7 +342,8 @@ impl BatchState {
         }
     }
 
-    /// Remembers an error that the current script receives, if it is a refusal for size.
+    /// Remembers `error`, which a command returns to the current script, if it reports an exceeded
+    /// size limit.
     fn record_refusal(&mut self, error: &RedisError) {
         if error.limit().is_some() {
             self.refusal = Some(error.clone());
@@ -412,7 +427,8 @@ mod tests {
             );
             assert_eq!(small_first.guards.len(), 1);
 
-            // If the large job comes first, it runs, and ends the batch.
+            // If the large script comes first, it runs, and the small script is left for the next
+            // batch.
             assert_eq!(exceeded_limits(&run(&[large, SMALL_SCRIPT])), [None], "{large}");
         }
     }

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::QueueKey;
 
-/// How long a key counts as contended. Afterwards its scripts run locally again, which is faster
-/// without a conflict.
+/// How long after a conflict on a Redis key its scripts are forwarded to the leader. Afterwards
+/// they run on this node again, which is faster as long as there is no conflict.
 const CONTENTION_TTL: Duration = Duration::from_secs(30);
 /// Maximum number of tracked keys. Forgetting a key is harmless: it costs one more round trip to
 /// detect the conflict again.

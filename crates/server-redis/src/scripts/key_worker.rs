@@ -1,4 +1,5 @@
-//! Runs the jobs that wait for one key, a batch at a time, and writes their changes.
+//! Runs the queued scripts that declare the same first Redis key. They run in batches, and each
+//! batch's changes are written as one log entry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,20 +30,21 @@ use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, level, propose};
 const THREAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The stack size of a script thread. It is enough for Lua's limit of 200 nested C calls.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
-/// Maximum jobs per log entry.
+/// The maximum number of scripts and transactions that share one log entry.
 const BATCH_JOBS_MAX: usize = 256;
-/// The local estimate of the cluster's time is used only if this node has caught up with the leader
-/// within this duration.
+/// Scripts use this node's estimate of the cluster's time only if the node was last known to be up
+/// to date at most this long ago.
 const TIME_STALENESS_MAX: Duration = Duration::from_secs(2);
 
-/// Gives a draft read access to the keys in this node's state.
+/// Loads Redis keys from this node's state into a draft, the uncommitted copy on which scripts
+/// work.
 struct NodeKeys {
     node: Node,
     tenant: TenantId,
     db: u8,
     now: UnixMs,
     channels: Arc<Channels>,
-    /// See [`Batch::is_torn`].
+    /// See [`BatchOutcome::is_torn`].
     is_torn: Arc<AtomicBool>,
 }
 
@@ -69,7 +71,7 @@ impl KeySource for NodeKeys {
     }
 }
 
-/// Runs the jobs that wait for one key.
+/// Runs, in batches, the queued scripts that declare the same first Redis key.
 pub(super) struct KeyWorker {
     pub(super) scripts: Arc<Scripts>,
     pub(super) services: Arc<Services>,
@@ -96,8 +98,8 @@ impl KeyWorker {
         }
     }
 
-    /// Returns the next queued jobs, and whether they may be relayed. They stay queued until they
-    /// have results.
+    /// Returns the jobs for the next batch, and whether they may be forwarded to the leader. The
+    /// jobs stay in the queue until they have results.
     fn next_jobs(&self) -> Option<(Arc<[Arc<Job>]>, bool)> {
         let mut queues = self.scripts.queues.lock();
         let queue = queues.get_mut(&self.queue_key)?;
@@ -112,19 +114,22 @@ impl KeyWorker {
         };
 
         let jobs = || queue.iter().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
-        // A batch is proposed with its first job's permit. So a job that must be audited runs
-        // alone, under its own permit.
+        // A batch is proposed on behalf of its first job's caller. So a job that must appear in the
+        // audit log runs alone, to be recorded with its own caller.
         let batch_size = jobs().take_while(|job| !job.permit.is_audited()).count();
         Some((jobs().take(batch_size.max(1)).cloned().collect(), first.may_relay))
     }
 
-    /// Runs jobs over one draft, and writes their changes as one log entry. Runs them again if a
-    /// key that they read has changed meanwhile.
+    /// Runs `jobs` against one uncommitted copy of the keys, and writes their changes as one log
+    /// entry. Runs the jobs again if a key that they read has changed meanwhile (a conflict).
     ///
-    /// Returns the results of the leading jobs; the remaining jobs wait for the next batch. An
-    /// empty list means that all jobs must be rescheduled: either a relayed job is outdated, or
-    /// there was a conflict that is less likely at the leader or with each job in its own key's
-    /// queue.
+    /// Returns the results of the jobs that fit into the batch. The remaining jobs wait for the
+    /// next batch. An empty list means that all jobs must be scheduled again, for one of two
+    /// reasons:
+    ///
+    /// - A job was forwarded to this node, which has since lost leadership.
+    /// - A conflict occurred that is less likely to recur if the jobs run at the leader, or if each
+    ///   job waits in the queue of its own key.
     async fn run_batch(
         &self,
         jobs: &Arc<[Arc<Job>]>,
@@ -134,7 +139,8 @@ impl KeyWorker {
         let first = &jobs[0];
         let mut jobs = Arc::clone(jobs);
 
-        // If a read barrier would be slow, the first attempt skips it and uses an estimated time.
+        // Confirming that this node is up to date (a read barrier) also yields the cluster's time.
+        // If that takes a long round trip, the first attempt skips it and estimates the time.
         let mut estimated_now = self.estimated_time().await;
         loop {
             let has_read_barrier = estimated_now.is_none();
@@ -158,8 +164,10 @@ impl KeyWorker {
             let Batch { replies, reply_bytes, guards, steps, caught_refusals, is_torn, .. } =
                 self.run_on_thread(permit, now, Arc::clone(&jobs)).await?;
 
-            // Without a read barrier, the reads may be stale, and only the guards of a log entry
-            // can detect that. If nothing is written, or a job failed, run again with a barrier.
+            // Without a read barrier, the scripts may have read stale keys. Applying their log
+            // entry would detect that, because it checks every key that they read. If they wrote
+            // nothing or a job failed, that check is missing, so run them again after a read
+            // barrier.
             let entry_validates_reads =
                 !steps.is_empty() && replies.iter().all(|result| matches!(result, Ok(Some(_))));
             if !has_read_barrier && !entry_validates_reads {
@@ -173,7 +181,8 @@ impl KeyWorker {
                 Err(error) => Err(error),
             };
 
-            // `Ok(false)` is a conflict: a key that the jobs read has changed.
+            // `Ok(false)` means that nothing was written, because a key that the scripts read has
+            // changed since.
             let error = match write_result {
                 Ok(true) => {
                     let metrics = &self.services.metrics;
@@ -194,7 +203,8 @@ impl KeyWorker {
                     return Ok(Vec::new());
                 }
                 Ok(false) => continue,
-                // Bisect the batch, so that only the job that causes the error receives it.
+                // One job caused this error, but the whole batch failed. Retry with half of the
+                // jobs, until the error reaches only the job that caused it.
                 Err(
                     RedisError::OwnerSuspended
                     | RedisError::OwnerRevoked
@@ -210,8 +220,8 @@ impl KeyWorker {
         }
     }
 
-    /// Returns the local estimate of the cluster's time, if a read barrier would take a long round
-    /// trip.
+    /// Returns this node's estimate of the cluster's time, to save a long round trip. Returns
+    /// `None` if round trips are short anyway, or if the node has not been up to date recently.
     async fn estimated_time(&self) -> Option<UnixMs> {
         let node = Some(&self.services.node).filter(|node| node.is_far())?;
         let local_read = Consistency::AtLeast(Position::default());
@@ -257,8 +267,9 @@ impl KeyWorker {
         thread_result.map_err(|_| not_run_error())
     }
 
-    /// Proposes a batch's steps with its guards. If there are no steps, only checks the guards
-    /// locally. Returns `false` if a guard failed.
+    /// Proposes the write commands in `steps`, on the condition that the keys in `guards` are
+    /// unchanged. If there is nothing to write, only checks those keys in this node's state.
+    /// Returns `false` if one of them has changed.
     async fn write(
         &self,
         permit: &Permit,

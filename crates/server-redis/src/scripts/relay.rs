@@ -1,12 +1,12 @@
-//! Relays scripts to the leader, where the scripts of all regions share a draft. Contains both the
-//! sending and the receiving side.
+//! Forwards (relays) scripts to the leader, which batches the scripts of all regions so that they
+//! don't conflict. Contains both the sending and the receiving side.
 //!
-//! Without relaying, the node nearest to the leader would win every conflict on a contended key,
-//! and starve the other nodes.
+//! Without forwarding, the node nearest to the leader would win every conflict on a busy key, and
+//! starve the other nodes.
 //!
-//! The leader proposes the log entry under its own request id. So if it fails before responding,
-//! the sender can't retry safely, and reports an unknown outcome. A former leader neither starts
-//! nor retries a relayed script.
+//! The leader proposes the log entry under a request id of its own. So if the leader fails before
+//! responding, the sending node can't retry safely, and reports an unknown outcome. A former leader
+//! neither starts nor retries a forwarded script.
 
 use std::sync::Arc;
 
@@ -45,8 +45,8 @@ struct Call {
     jobs: Vec<(Vec<Item>, Vec<RedisKeyGuard>)>,
 }
 
-/// Sends jobs to the leader. Returns the results of the first jobs (at least one), or `None` if the
-/// leader ran none.
+/// Forwards scripts and transactions to the leader, which may run only the first few. Returns one
+/// result for each job that the leader ran, or `None` if it ran none.
 pub(super) async fn send_to_leader(
     scripts: &Scripts,
     services: &Services,
@@ -92,8 +92,9 @@ pub(crate) async fn handle_call(
     let relay_term = Some(services.node.leader_term()?);
     check_not_stalled(&services.node, Instant::now()).ok()?;
 
-    // Decline if this node has different `redis_subjects` rules than the sender. The written keys
-    // could get different owners, and a logout might miss them.
+    // Don't run the forwarded scripts if this node's `redis_subjects` rules differ from the sending
+    // node's. The written keys could be linked to different users, so that logging a user out might
+    // miss them.
     if subjects != scripts.subjects.subjects_reply(&tenant) {
         return None;
     }

@@ -19,11 +19,12 @@ use tokio::time::{Instant, sleep_until};
 const SCRIPT_THREADS_MAX: usize = 4;
 /// Maximum threads per tenant.
 const THREADS_PER_TENANT_MAX: usize = 2;
-/// Limits a tenant's slow scripts to a fraction of one core. Each second of CPU time adds this many
-/// seconds to the tenant's debt, which is repaid as time passes.
+/// Over time, a tenant's scripts may use `1 / CPU_SHARE_DIVISOR` of one core. Each second of CPU
+/// time adds this many seconds to the tenant's "debt", and each second of real time repays one.
 const CPU_SHARE_DIVISOR: u32 = 3;
-/// The CPU debt that a tenant may have before it is throttled. With [`CPU_SHARE_DIVISOR`], this
-/// allows a burst of one second of CPU time.
+/// A tenant's scripts are delayed once its CPU debt exceeds this value. The debt grows
+/// [`CPU_SHARE_DIVISOR`] times as fast as the CPU time used, so a tenant can use one second of CPU
+/// time in a burst.
 const BURST_ALLOWANCE: Duration = Duration::from_secs(3);
 
 /// The threads that run scripts, and each tenant's share of them.
@@ -32,10 +33,12 @@ pub(super) struct ScriptThreads {
     shares: Mutex<HashMap<TenantId, Arc<TenantShare>>>,
 }
 
-/// One tenant's thread permits and CPU debt.
+/// Limits one tenant's use of the script threads: how many it may hold at once, and how much CPU
+/// time it may use.
 struct TenantShare {
     free: Arc<Semaphore>,
-    /// The time at which the tenant's CPU debt is repaid.
+    /// The time at which the tenant's past CPU use no longer counts against it. The further ahead
+    /// this is, the longer its next script must wait.
     repaid_at: Mutex<Instant>,
 }
 
@@ -58,7 +61,8 @@ impl ScriptThreads {
         let tenant_permit =
             Arc::clone(&share.free).acquire_owned().await.expect("the semaphore stays open");
 
-        // Wait until the tenant's CPU debt is within the burst allowance.
+        // If the tenant has recently used more than its share of CPU time, wait until the excess
+        // has fallen to `BURST_ALLOWANCE`.
         loop {
             let repaid_at = *share.repaid_at.lock();
             if repaid_at <= Instant::now() + BURST_ALLOWANCE {
@@ -79,7 +83,8 @@ impl ScriptThreads {
         }
 
         let now = Instant::now();
-        // Remove the shares of tenants that are idle and have no debt.
+        // Forget the tenants that run no script, and whose past CPU use no longer counts against
+        // them.
         shares.retain(|_, share| Arc::strong_count(share) > 1 || *share.repaid_at.lock() > now);
         let free = Arc::new(Semaphore::new(THREADS_PER_TENANT_MAX));
         let share = Arc::new(TenantShare { free, repaid_at: Mutex::new(now) });
@@ -139,7 +144,8 @@ mod tests {
             assert!(threads.acquire(&quick).now_or_never().is_some());
         }
 
-        // The slow tenant gets a third of the 60 s, plus the burst.
+        // The throttled tenant may use a third of the 60 s as CPU time, plus an initial burst of
+        // about one second.
         assert!((20..=22).contains(&used.as_secs()), "{used:?}");
     }
 }

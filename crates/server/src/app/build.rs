@@ -86,7 +86,8 @@ impl App {
                 faults: vec![config::Fault { key, problem }],
             })?;
 
-        // Export these counters from the start, so that alerts see their first increase.
+        // Export these counters with the value 0 from startup on. Prometheus would miss the first
+        // increase of a counter that appears only when it is incremented.
         metrics.events.register(&["integrity", "reuse"]);
         let log = EventLog(metrics.events.clone());
         // The login history needs a thread, which simulations don't have.
@@ -140,7 +141,7 @@ impl App {
 
         let monitored = certificates.clone();
         let served_certificates = Box::new(move || monitored.in_use().collect());
-        // Neither `set` can fail: this is the only writer.
+        // No other code sets these two values, so neither `set` can fail.
         let _ = metrics.protection.set(Protection { missing, served_certificates });
         let _ = metrics.settings.set(config.without_secrets());
 

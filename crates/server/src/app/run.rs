@@ -83,9 +83,10 @@ impl App {
         };
         let routes_slot = Arc::clone(&gate.routes);
 
-        // Accept connections already, so that callers can ask what the startup is waiting for.
+        // Accept connections before the node has started, so that callers can ask what the startup
+        // is waiting for.
         let limit = Arc::new(connection_limit(config));
-        // `set` can't fail: this is the only writer.
+        // No other code sets `metrics.limit`, so `set` can't fail.
         let _ = metrics.limit.set(Arc::clone(&limit));
         let account = Arc::clone(&limit.node_account);
         let connections = match incoming {
@@ -167,7 +168,8 @@ impl App {
         tasks.abort_all();
         health::set_serving_status(&reporter, false).await;
 
-        // After a failure, shut down without draining.
+        // If the node or its client port has failed, shut down without waiting for outstanding
+        // requests.
         if let Some(error) = failure {
             services.access.audit.close(&services.node).await;
             services.node.shutdown().await;
@@ -254,7 +256,7 @@ impl Components {
         let subject_issuers = config.subject_issuers.clone();
         let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers };
 
-        // `set` can't fail: this is the only writer.
+        // No other code sets the port's routes, so `set` can't fail.
         let _ = port.set(routes::build_routes(config, endpoints, &transmitter, health));
         transmitter
     }
@@ -298,8 +300,9 @@ fn connection_limit(config: &Config) -> ConnectionLimit {
         );
     }
 
-    // Without access control, a connection's first request still counts as unidentified. The limit
-    // must therefore allow a request of the maximum size.
+    // The bytes that unidentified callers may send are limited. Without access control, a caller
+    // counts as unidentified until its first request is complete, so that limit must allow a
+    // request of the maximum size.
     let first_request_bytes = config.message_bytes_max.saturating_mul(2);
     ConnectionLimit::new(&ConnectionSizes {
         connections_max,

@@ -141,8 +141,8 @@ impl Archive {
         name: BackupName,
         keys: &BackupKeys,
     ) -> Result<Finding, BackupError> {
-        // The time in a backup's name is taken before the backup is created. If the content is
-        // older than that time, the file must be a copy of a different backup.
+        // The timestamp in a backup's name is chosen before the backup is created. So if the header
+        // shows an earlier creation time, the file must be a copy of a different backup.
         let matches_name = move |backup: &VerifiedBackup| {
             backup.header.cluster == name.cluster && backup.header.made_at >= name.started_at
         };
@@ -222,7 +222,8 @@ impl Archive {
         caught_up.map_err(|failure| failure.message.into_owned())?;
         self.run_on_path(dir, move |dir| prepare_dir(dir, name)).await?;
 
-        // Without a passphrase, the backup is encrypted with the node's key.
+        // If no backup passphrase is configured, have the node encrypt the backup with its own disk
+        // encryption key, if it has one.
         let uses_node_key = keys.passphrase.forms().next().is_none();
         let backup = node.backup(uses_node_key).await.map_err(to_backup_error)?;
         let file = dir.join(name.to_string());
@@ -233,7 +234,8 @@ impl Archive {
         let target = file.clone();
         let keys = keys.clone();
         let write = move || {
-            // A partial file is useless, and the next attempt uses another name.
+            // Delete the incomplete backup file. No retry would overwrite it, because each attempt
+            // uses a new name.
             let remove_partial_file =
                 |_: &_| drop(RealDisk.remove(&target.with_added_extension("partial")));
             write_backup_file(chunks, &target, keys).inspect_err(remove_partial_file)
@@ -334,7 +336,8 @@ pub(super) fn remove_scratch(data_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Checks that `bytes` fit into `dir` and leave `needed` bytes free for the data directory.
+/// Checks that `dir` has space for `bytes`. If the data directory is on the same file system,
+/// another `needed` bytes must remain free for it.
 fn check_space_with_reserve(
     dir: &Path,
     bytes: u64,
@@ -431,7 +434,8 @@ mod tests {
         let dir = &std::env::temp_dir();
         check_space_with_reserve(dir, 1, dir, 1).unwrap();
 
-        // `/dev` is on another file system, so the reserve doesn't apply.
+        // With `/dev` as the data directory, the backup goes to a different file system, so it need
+        // not leave any space for the node's log.
         check_space_with_reserve(dir, 1, Path::new("/dev"), u64::MAX).unwrap();
 
         let error = check_space_with_reserve(dir, 1, dir, u64::MAX).unwrap_err();

@@ -12,7 +12,8 @@ use super::name::BackupName;
 /// The result of verifying a stored backup.
 #[derive(Debug, Clone)]
 pub(super) enum Finding {
-    /// The backup has not been read. Contains the time of the last failed attempt.
+    /// The backup has not been read yet. If an attempt to read it has failed, contains the time of
+    /// the last such attempt.
     Unread(Option<Instant>),
     /// Only the header was read. The backup is unencrypted, or this node has its key.
     HasKey,
@@ -37,7 +38,8 @@ impl Finding {
         !matches!(self, Self::NeedsKey(_) | Self::Damaged { .. })
     }
 
-    /// Returns whether this result can be reused instead of reading the backup again.
+    /// Returns whether this result of checking a backup is still valid, so that the backup need not
+    /// be read again.
     pub(super) fn is_fresh(&self, max_age: Duration) -> bool {
         match self {
             Self::Unread(_) | Self::HasKey => false,
@@ -72,7 +74,8 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    /// Replaces the listing, keeping the findings of unchanged backups.
+    /// Replaces the set of known backups with `listing`. Backups whose version is unchanged keep
+    /// their verification results.
     pub(super) fn update(&mut self, listing: Listing) {
         let carry_over = |(name, version): (&BackupName, &String)| {
             let is_same = self.listing.get(name) == Some(version);
@@ -88,7 +91,8 @@ impl Inventory {
 
     pub(super) fn record(&mut self, name: BackupName, finding: Finding) {
         if matches!(finding, Finding::Damaged { .. }) {
-            // The same cause may have damaged older backups, so they must be verified again.
+            // Whatever damaged this backup may also have damaged older backups, so discard their
+            // verification results.
             let older_findings = self.findings.range_mut(..name).map(|(_, older)| older);
             older_findings
                 .filter(|status| matches!(status, Finding::Intact { .. }))
@@ -126,8 +130,9 @@ impl Inventory {
         self.findings.iter().rfind(|(_, finding)| is_verified(finding)).map(|(name, _)| *name)
     }
 
-    /// Returns the backups that may be deleted, oldest first. The `keep` newest backups up to and
-    /// including the intact backup `verified` are retained, and so are all later backups.
+    /// Returns the backups that may be deleted, oldest first. `verified` names a backup that is
+    /// known to be intact. That backup, the `keep - 1` backups before it, and all newer backups are
+    /// retained. If `keep` is 0, all backups are retained.
     ///
     /// Corrupt backups don't count towards `keep`. They are not deleted early either, because the
     /// stored copy may be intact, and only the download corrupt.

@@ -42,7 +42,8 @@ impl TypedPassphrase {
         Ok(Self { typed: Some(parse_line(text.as_bytes())?), with_bom: parse_line(bytes).ok() })
     }
 
-    /// Returns the passphrase for a new backup.
+    /// Returns the passphrase without any byte-order mark, which is the form that encrypts new
+    /// backups.
     pub fn typed(self) -> Option<Passphrase> {
         self.typed
     }

@@ -19,10 +19,10 @@ use super::{BackupError, to_backup_error};
 /// The name of the threads that do backup I/O. `run_detached` limits how many threads with one name
 /// may be blocked at a time.
 pub(super) const BACKUP_THREAD_NAME: &str = "backups";
-/// How often a step that is still running is logged. A step is also expected to finish within this
-/// interval, plus the time to transfer its bytes.
+/// How often a backup operation that is still running is logged. The same duration, plus the time
+/// to transfer the operation's bytes, is how long the operation is expected to take.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
-/// A step times out after this multiple of its expected duration.
+/// A backup operation, such as an upload, times out after this multiple of its expected duration.
 const STEP_TIMEOUT_FACTOR: u32 = 4;
 const FAILURE_ADVICE: &str = "check that the storage is up and not full, the credentials in the \
                       node's environment, and the settings that begin with backup_: the node keeps \
@@ -115,14 +115,15 @@ mod tests {
             steps.metrics.backup_troubles.lock().first().map(|trouble| trouble.description.clone())
         };
 
-        // A transfer of 1 GiB may take ten minutes without being reported.
+        // A transfer of 1 GiB may take ten minutes without being reported as a problem.
         let slow = async {
             sleep(20 * PROGRESS_LOG_INTERVAL).await;
             Ok(())
         };
         assert_eq!((steps.run_bucket_io(1 << 30, slow).await, problem()), (Ok(()), None));
 
-        // A request without data is reported after 30 s, and times out after 120 s.
+        // A hanging request that transfers no data is reported as a problem after 30 s, and times
+        // out after 120 s.
         let hung_step = steps.run_bucket_io(0, std::future::pending::<io::Result<()>>());
         let (timed_out, ()) = tokio::join!(hung_step, async {
             sleep(PROGRESS_LOG_INTERVAL + Duration::from_secs(1)).await;

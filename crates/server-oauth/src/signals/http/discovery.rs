@@ -29,8 +29,8 @@ use super::streams::{
 use crate::jwt::sign;
 use crate::signals::Transmitter;
 
-/// How long clients may cache a key set, in seconds. By default, a new key is published for longer
-/// than this before it is first used.
+/// How long HTTP clients may cache an issuer's JWK set, in seconds. By default, a new key is
+/// published more than this long before it starts signing, so all caches have it in time.
 const KEY_SET_MAX_AGE_S: u64 = 300;
 
 /// Returns an issuer's discovery document: `GET /.well-known/ssf-configuration`, followed by the
@@ -54,8 +54,8 @@ pub(super) async fn discover(
     };
     issuers.retain(|(_, stored)| matches_path(&stored.issuer));
 
-    // Compare the host only if several issuers have this path, because a proxy may have replaced
-    // the `Host` header.
+    // Use the `Host` header only to choose between several issuers whose URLs have this path.
+    // Otherwise ignore the header, because a proxy may have replaced it.
     if issuers.len() > 1 {
         issuers.retain(|(_, stored)| host_and_path(&stored.issuer).0.eq_ignore_ascii_case(host));
     }
@@ -81,8 +81,9 @@ pub(super) async fn discover(
         "verification_endpoint": url_for("ssf/verify"),
         "authorization_schemes": [{ "spec_urn": "urn:ietf:rfc:6749" }],
         "default_subjects": "ALL",
-        // Without this list, a receiver that understands only `user` would revoke all of the user's
-        // sessions for an event about a single session.
+        // Declare that receivers must not ignore these parts of an event's subject. Otherwise a
+        // receiver that understands only `user` would revoke all of the user's sessions for an
+        // event about a single session.
         "critical_subject_members": ["session", "application", "device"],
     });
     Ok(cacheable_response("application/json", KEY_SET_MAX_AGE_S, metadata.to_string()))

@@ -61,8 +61,9 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     let mut feed_changes = feed.subscribe();
 
     let max_events = request.max_events.unwrap_or(EVENTS_MAX).min(EVENTS_MAX);
-    // Read twice the maximum: the events of the previous poll, which this request acknowledges, and
-    // the events for this response. One extra event shows whether more are available.
+    // Read twice as many events as a response can hold. The first half may be the previous poll's
+    // events, which this request acknowledges, and the second half is for this response. One extra
+    // event shows whether more are available.
     let limit = ReadLimit { refused: refused_count, ..ReadLimit::items(2 * EVENTS_MAX + 1) };
     let read_outbox = async |cursor| {
         let result = Outbox::read(&services.node, &receiver.tenant, &id, limit, cursor).await;
@@ -71,8 +72,8 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     };
     let mut outbox = read_outbox(None).await?;
 
-    // Collect the settled events, which are never sent again: those that the receiver acknowledges,
-    // and older events that they supersede.
+    // Collect the events that need not be sent again: those that the receiver acknowledges, and
+    // older events that an acknowledged event makes obsolete.
     let accepted: HashSet<EventPosition> =
         ack.iter().filter_map(|jti| outbox.parse_jti(jti)).collect();
     let accepted_events = accepted.iter().filter_map(|event| outbox.find(*event));
@@ -80,7 +81,8 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
         accepted_events.flat_map(|item| outbox.superseded_by(item)).collect();
     let mut settled: HashSet<EventPosition> = accepted.into_iter().chain(superseded).collect();
 
-    // Schedule a retry for each refused event. If that was its last attempt, it is settled, too.
+    // Schedule a retry for each event that the receiver has refused. If the event has had its last
+    // attempt, treat it like an acknowledged event instead, so that it isn't sent again.
     for (jti, error) in &errors {
         let item = outbox.parse_jti(jti).and_then(|event| outbox.find(event));
         let Some(item) = item.filter(|item| !settled.contains(&item.position)) else { continue };

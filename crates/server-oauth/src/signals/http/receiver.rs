@@ -72,7 +72,8 @@ impl Receiver {
 
         let services = &transmitter.services;
         let caller = access::caller(&parts.extensions);
-        // Polls and verifications change no stream.
+        // Polling and requesting a verification event use POST, but don't change a stream's
+        // configuration.
         let uri_path = parts.uri.path();
         let is_read_only = uri_path.contains("/ssf/poll/") || uri_path.ends_with("/ssf/verify");
         let changes_streams = parts.method != Method::GET && !is_read_only;

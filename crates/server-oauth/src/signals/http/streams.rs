@@ -63,8 +63,9 @@ fn single_audience(aud: &Value) -> Option<&str> {
 }
 
 impl Receiver {
-    /// Validates the `aud` of a new stream. It must not be another receiver's audience, because the
-    /// caller could then forward its own events to that receiver, which would accept them.
+    /// Validates the `aud` that a caller requests for a new stream. It must differ from other
+    /// receivers' audiences. Otherwise the caller could forward the signed events that it gets to
+    /// another receiver, which would accept them.
     fn validate_audience(&self, desired: &Value) -> Result<Arc<str>, Problem> {
         let Some(desired) = single_audience(desired).filter(|desired| !desired.is_empty()) else {
             return Err(Violation::new("aud", "must be a string").into());
@@ -104,8 +105,8 @@ impl Receiver {
                 let url = endpoint_url.unwrap_or_default();
                 let is_unchanged = before.and_then(Delivery::url) == Some(&*url);
                 let reason = self.transmitter.http_client.refusal_reason(&url);
-                // Receivers must use TLS (RFC 8935 §5.3). They may only keep an insecure URL that
-                // an operator has set.
+                // A receiver may only set a push URL that uses TLS (RFC 8935 §5.3). If an operator
+                // has set an insecure URL, the receiver may leave that URL unchanged.
                 let is_plaintext = is_insecure_url(&url) && !is_unchanged;
                 let reason = reason
                     .or(is_plaintext.then(|| "would get events without TLS: use https".into()));
@@ -299,8 +300,8 @@ pub(super) async fn change(receiver: Receiver, replace_all: bool) -> HttpResult 
         if delivery.url().is_some_and(|url| Some(url) != stream.delivery.url())
             && !receiver.name.is_empty()
         {
-            // Record that the owner has changed the push URL, unless older members can't store that
-            // flag yet.
+            // Record that the stream's owner has changed the push URL. Leave the flag unset while
+            // the cluster's level is too low, because members on an older release can't store it.
             let node = &receiver.transmitter.services.node;
             let level = read_state(node, |rows, _| level::in_force(rows))?;
             stream.redirected = level >= Level::OF_REDIRECTED_STREAMS;

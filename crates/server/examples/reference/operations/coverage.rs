@@ -30,7 +30,9 @@ const INTERNAL_COMMANDS: &[&str] = &[
 /// Maps each reply of an operation to the titles of the transcripts that cover it.
 type ReplyCoverage<'a> = BTreeMap<&'a str, &'a str>;
 
-/// Returns the mismatches between the pages and the contents of `shown.txt`.
+/// Compares the replies that the reference pages document with those that the transcript tests
+/// produce, and returns the mismatches. `covered` is the content of `shown.txt`, which lists the
+/// latter.
 #[must_use]
 pub fn coverage_mismatches(covered: &str) -> Vec<String> {
     // Each line has the form `OPERATION REPLY: TITLE, TITLE`.
@@ -97,7 +99,7 @@ fn compare_page_with_transcripts(
 #[must_use]
 pub fn order_mismatches(order: &str) -> Vec<String> {
     let mut errors = Vec::new();
-    // The flag records whether `order.txt` has a line for the operation.
+    // Each operation's `bool` records whether `order.txt` specifies the order of its replies.
     let mut operations: BTreeMap<String, (Operation, bool)> = operations()
         .into_iter()
         .map(|operation| (operation.method.name().to_owned(), (operation, false)))
@@ -111,13 +113,13 @@ pub fn order_mismatches(order: &str) -> Vec<String> {
         };
         *has_order = true;
 
-        // The labels must appear in the page's rows in the same order as in this line.
+        // The operation's page must list the replies in the same order as this line of `order.txt`.
         let rows = rows(operation);
         let mut index = 0;
         for label in replies.split(", ") {
             let has_label = |row: &DocumentedReply<'_>| row.labels.contains(&label);
-            // Skip a label that the page marks as optional. Its row has no fixed place, because the
-            // node's field validation may return the reply earlier.
+            // Skip a reply that the page marks as optional (`?NAME`). Its place in the order isn't
+            // fixed, because the node may already return it while validating the request's fields.
             let Some(last) = rows.iter().rposition(has_label) else { continue };
             match rows[index..].iter().position(has_label) {
                 Some(offset) => index += offset,
@@ -145,7 +147,8 @@ pub fn order_mismatches(order: &str) -> Vec<String> {
     errors
 }
 
-/// Labels a reply that comes from the node, never from the state machine.
+/// Marks a documented reply that the node produces itself. The state machine's transcript tests
+/// can't cover such a reply.
 const NODE_LABEL: &str = "node";
 
 /// A documented reply and its labels in transcripts.

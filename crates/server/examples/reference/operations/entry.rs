@@ -43,7 +43,8 @@ pub struct FailureDoc(pub String, pub String);
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// Names a group of shared replies in `first.rs`. They take precedence over `replies`.
+    /// The name of a group of replies in `first.rs` that this operation shares with other
+    /// operations. Those replies take precedence over the operation's own `replies`.
     pub first: String,
     /// How to call a streaming operation over HTTP, with a link. Empty if that isn't supported.
     #[serde(default)]

@@ -37,7 +37,8 @@ impl ReferencedTypes {
             return format!("[`{short_name}`](refusal.md)");
         }
 
-        // Any other type is documented at the end of this page, once.
+        // Any other type is documented at the end of the page being generated. Add it there only
+        // once.
         if self.seen.insert(full_name) {
             self.pending.push(kind.clone());
         }

@@ -84,7 +84,8 @@ const ADMIN_RETRY_REPLY: SharedReply =
 /// Returns the shared replies of a group, or `None` for an unknown group.
 pub(super) fn rows(group: &str) -> Option<&'static [SharedReply]> {
     Some(match group {
-        // An operation that shares no replies, and lists all of them in its own TOML table.
+        // For operations that have none of the common replies, and list all their replies in their
+        // own TOML table.
         "nothing" => &[],
         "field" => &[INVALID_FIELD_REPLY],
         // A mutation that is deduplicated by request id.
@@ -95,7 +96,8 @@ pub(super) fn rows(group: &str) -> Option<&'static [SharedReply]> {
             REUSED_ID_REPLY,
             RETRY_REPLY,
         ],
-        // A deduplicated mutation whose result can be revoked later.
+        // For writes that are deduplicated by request id, and create something that may be revoked
+        // before a retry arrives.
         "named_alive" => &[
             INVALID_FIELD_REPLY,
             STALE_REQUEST_REPLY,
@@ -103,9 +105,10 @@ pub(super) fn rows(group: &str) -> Option<&'static [SharedReply]> {
             REUSED_ID_REPLY,
             REVOCABLE_RETRY_REPLY,
         ],
-        // A mutation that is evaluated again on each retry.
+        // For writes that are not deduplicated, so that each retry is executed again.
         "anew" => &[INVALID_FIELD_REPLY, STALE_REQUEST_REPLY, UNKNOWN_TENANT_REPLY],
-        // A mutation that presents a token, and is deduplicated through the family's row.
+        // For writes that present a refresh token. Their retries are recognized from data stored
+        // with the token's family.
         "token" => &[
             INVALID_FIELD_REPLY,
             UNKNOWN_TOKEN_TENANT_REPLY,
@@ -113,8 +116,9 @@ pub(super) fn rows(group: &str) -> Option<&'static [SharedReply]> {
             STALE_REQUEST_REPLY,
             UNKNOWN_TENANT_REPLY,
         ],
-        // A transaction checks each of its tokens. Success implies that all are active, so a retry
-        // reports a revocation that happened in between.
+        // For transactions, which check every token that they contain. Success implies that all
+        // these tokens are active, so a retry is refused if a token was revoked since the first
+        // attempt.
         "transact" => &[
             INVALID_FIELD_REPLY,
             FORGED_TOKEN_IN_TRANSACTION_REPLY,
@@ -137,7 +141,7 @@ pub(super) fn rows(group: &str) -> Option<&'static [SharedReply]> {
         "read_token" => {
             &[INVALID_FIELD_REPLY, NODE_LAGGING_REPLY, UNKNOWN_TENANT_REPLY, FORGED_TOKEN_REPLY]
         }
-        // Admin mutations report refusals as failures.
+        // For writes of the admin API, which return errors where other operations return refusals.
         "operator" => &[
             INVALID_FIELD_REPLY,
             ADMIN_STALE_REQUEST_REPLY,

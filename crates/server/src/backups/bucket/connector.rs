@@ -24,7 +24,7 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The prefix of this module's error messages.
 const ERROR_PREFIX: &str = "the server at ";
 
-/// Sends the requests for objects and for credentials.
+/// The HTTP client through which `object_store` accesses a bucket and fetches cloud credentials.
 #[derive(Debug, Clone)]
 pub(super) struct Connector(pub(super) Transport);
 
