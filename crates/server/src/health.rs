@@ -132,7 +132,8 @@ pub(crate) async fn monitor(
         ticks.tick().await;
         let status = services.status();
 
-        // Pass the problems that the server detects to the node, which includes them in its status.
+        // Collect the problems outside of Raft, such as those of certificates, backups and event
+        // delivery. Pass them to the Raft node, which includes them in its status.
         if let Some(protection) = services.metrics.protection.get() {
             let now = SystemClock.wall();
             let mut troubles =
@@ -150,8 +151,8 @@ pub(crate) async fn monitor(
             warn!(why = %problem, todo = problem.advice(), "this node still does not serve");
         }
 
-        // Publish readiness only when the kind of problem changes. The problem's text may change on
-        // every poll.
+        // Update the health service only when the kind of problem changes. Don't compare the
+        // problem's text, which may differ on every poll.
         let kind = blocker.map(Problem::kind);
         if last_kind == Some(kind) {
             continue;

@@ -9,20 +9,20 @@
 //! [`Config`] configures an [`App`], which is built, run and drained. The state machine's rules,
 //! the storage formats and the peer protocol belong to other crates.
 
-// Features. Each has its own settings, and is independent of the others.
+// The server's features. Each has its own settings, and is independent of the other features.
 mod backups;
 mod certificates;
 mod port;
 mod process;
 
-// Configuration and health across all features.
+// The modules that cover all features: configuration and health.
 pub mod config;
 mod health;
 
 // Startup errors.
 mod start_error;
 
-// Build, run and drain.
+// The server's lifecycle: startup, serving and graceful shutdown.
 mod app;
 
 pub use app::{App, RELOADABLE_SETTINGS, RunError};

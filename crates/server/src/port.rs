@@ -34,7 +34,7 @@ use tonic::{Code, Status};
 /// The content type prefix of gRPC requests.
 const GRPC_CONTENT_TYPE: &[u8] = b"application/grpc";
 
-/// Routes requests on the client port to gRPC or HTTP handlers.
+/// Routes each request on the client port to a gRPC or HTTP handler.
 #[derive(Clone)]
 pub(crate) struct Port {
     /// This cluster's id, as it appears in the `Jeton-Cluster` header.
@@ -62,7 +62,8 @@ impl Port {
         Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message))
     }
 
-    /// Builds a failure response, and counts it in the metrics if it is plain HTTP.
+    /// Builds a failure response. Unless the request is a gRPC call, also counts the failure in the
+    /// metrics.
     pub(crate) fn refuse(&self, request: &Request<Body>, failure: Failure) -> Response<Body> {
         let response = refuse(request, failure);
         if !is_grpc(request) {

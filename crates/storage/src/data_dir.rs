@@ -66,7 +66,8 @@ pub const YIELDED: &str = "YIELDED";
 pub(crate) const KEYS: &str = "KEYS";
 /// File with the plan of a `cluster init`.
 pub(crate) const INIT: &str = "INIT";
-/// File with the boot ids of this directory and of other members' directories.
+/// The file with the boot ids of this node and its peers: random ids, one for each start, which
+/// reveal if a node runs on an old copy of its directory.
 pub(crate) const LIVES: &str = "LIVES";
 /// File with the key of the node's audit log.
 pub(crate) const AUDIT: &str = "AUDIT";
@@ -126,8 +127,8 @@ pub struct Stamp {
     pub cluster: ClusterId,
     /// The id of the owning node.
     pub node: u64,
-    /// Set before the node first takes part in consensus, that is, before it votes or accepts an
-    /// entry. From then on, an empty log means that the log was lost.
+    /// The random id that ties the log and state to this directory. It is set before the node first
+    /// votes or accepts a log entry. Once it is set, an empty log means that the log was lost.
     pub incarnation: Option<Incarnation>,
 }
 
@@ -135,9 +136,9 @@ pub struct Stamp {
 /// checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ExpectedOwner {
-    /// The cluster that a stamped directory must belong to.
+    /// The cluster that the directory must belong to, if it already has an owner.
     pub cluster: Option<ClusterId>,
-    /// The node that a stamped directory must belong to.
+    /// The node that the directory must belong to, if it already has an owner.
     pub node: Option<u64>,
 }
 
@@ -163,7 +164,7 @@ pub enum DataDirError {
     OtherCluster {
         /// The directory.
         dir: PathBuf,
-        /// The cluster in the directory's stamp.
+        /// The id of the cluster that owns the directory, according to its `STAMP` file.
         found: ClusterId,
         /// The expected cluster.
         expected: ClusterId,
@@ -177,7 +178,7 @@ pub enum DataDirError {
     OtherNode {
         /// The directory.
         dir: PathBuf,
-        /// The node in the directory's stamp.
+        /// The id of the node that owns the directory, according to its `STAMP` file.
         found: u64,
         /// The expected node.
         expected: u64,
@@ -248,15 +249,15 @@ pub enum DataDirError {
         /// A description of the corruption.
         reason: &'static str,
     },
-    /// The directory has not been assigned to a cluster and node yet, so it can't get an
-    /// incarnation.
+    /// The caller tried to store an [`Incarnation`] before the directory was assigned to a cluster
+    /// and node.
     #[error("{} has no stamp: its node has not joined a cluster yet", dir.display())]
     Unstamped {
         /// The directory.
         dir: PathBuf,
     },
-    /// The directory already has a different incarnation, so the node has taken part in consensus
-    /// with a different log before.
+    /// The directory already stores a different [`Incarnation`], the id that ties it to one log.
+    /// That means that the node has taken part in consensus with another log before.
     #[error("{} was already started with another log: a node starts only once", dir.display())]
     OtherIncarnation {
         /// The directory.
@@ -318,8 +319,9 @@ impl DataDir {
         let (stamp, format) = read_stamp(disk.as_ref(), path)?.unzip();
         if let Some(stamp) = stamp {
             check_owner(path, stamp, expected_owner)?;
-            // The process that wrote the stamp may have crashed after the rename, before its fsync
-            // of the directory. Make the stamp durable before anything relies on it.
+            // The process that wrote the `STAMP` file may have crashed after renaming it into
+            // place, but before the fsync of the directory. Make the file durable before anything
+            // relies on it.
             disk.sync_dir(path).map_err(io_error("sync", path))?;
         }
 
@@ -385,7 +387,7 @@ impl DataDir {
         }
     }
 
-    /// Returns the format version in the stamp.
+    /// Returns the directory's format version, which the `STAMP` file records.
     #[must_use]
     pub fn format(&self) -> u32 {
         if self.is_encrypted() { ENCRYPTED_FORMAT } else { FORMAT }
@@ -401,7 +403,8 @@ impl DataDir {
         let stamp = self.stamp.lock();
         let was_encrypted = self.is_encrypted.swap(is_encrypted, Ordering::AcqRel);
 
-        // Rewrite an existing stamp with its new format, and undo the change if that fails.
+        // If the `STAMP` file exists, rewrite it with the new format version. If that fails,
+        // restore the previous value of `is_encrypted`.
         match *stamp {
             Some(stamp) if was_encrypted != is_encrypted => self
                 .write_stamp(stamp)
@@ -556,7 +559,8 @@ fn check_owner(
     }
 }
 
-/// Fails if `dir` holds an unfinished restore, or has unknown files and no stamp.
+/// Fails if `dir` holds an unfinished restore. Also fails if it contains unknown files, but not the
+/// `STAMP` file that identifies a Jeton data directory.
 fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     let names = disk.list(dir).map_err(io_error("list", dir))?;
     if names.iter().any(|name| name == RESTORE) {

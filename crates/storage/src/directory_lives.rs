@@ -23,25 +23,28 @@ use crate::disk;
 
 const MAGIC: [u8; 8] = *b"JETONLIV";
 const FORMAT: u32 = 1;
-/// Maximum number of stored boot ids. If a member misses this many restarts of a peer, the last id
-/// that it saw has left the peer's history, and it mistakes the peer's directory for an old copy.
+/// The maximum number of its own boot ids that a node stores. Each start adds one id.
+///
+/// If a node restarts this often without contact with a peer, it drops the last id that the peer
+/// has seen. The peer then mistakes the node's data directory for an old copy.
 const BOOT_IDS_MAX: usize = 1024;
 /// Encoded size of a peer's node id, incarnation and latest boot id.
 const PEER_BYTES: usize = 8 + 16 + 8;
 
-/// The last known identity of a peer's data directory.
+/// The ids that identify a peer's data directory, as the peer last reported them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerBoot {
-    /// The incarnation of the directory.
+    /// The random id that ties the peer's log and state to its data directory.
     pub incarnation: Incarnation,
-    /// The directory's latest boot id.
+    /// The random id that the peer generated at its latest start.
     pub boot_id: u64,
 }
 
 /// The boot ids of this directory, and the latest boot id of each peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BootHistory {
-    /// This directory's boot ids, with the current one last. Never empty.
+    /// The random ids that were generated at each start of the node in this directory. The id of
+    /// the current start is last. Never empty.
     pub boot_ids: Vec<u64>,
     /// The peers that this node has been in contact with, by node id.
     pub peers: BTreeMap<u64, PeerBoot>,
@@ -199,7 +202,8 @@ mod tests {
         let reopened_dir = open(&disk);
         let history = BootHistory::record_boot(&reopened_dir, 2).unwrap();
 
-        // A late write through the old handle must not overwrite the new history.
+        // A late write through the released directory handle must not overwrite the boot history
+        // that the restarted node has written.
         stale_history.peers.insert(2, PeerBoot { incarnation: Incarnation([8; 16]), boot_id: 5 });
         stale_history.write(&released_dir).unwrap_err();
         assert_eq!(read(&reopened_dir).unwrap(), Some(history));

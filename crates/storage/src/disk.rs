@@ -194,7 +194,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     }
 
     /// Extends the file to `len` by writing zeros. Later writes within that length can't run out of
-    /// space and change no metadata, which makes an fsync a third cheaper.
+    /// space. They also don't change the file's metadata, so their fsync is a third cheaper.
     ///
     /// # Errors
     /// `StorageFull`, and the operating system's errors. The default implementation returns

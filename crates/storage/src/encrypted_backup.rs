@@ -44,7 +44,7 @@ const VERSION: u16 = 1;
 const KDF_HEADER_BYTES: usize = 8 + 2 + 1 + 32;
 /// Size of the whole header: the key derivation's input, the key commitment and a checksum.
 pub const HEADER_BYTES: usize = KDF_HEADER_BYTES + 32 + 4;
-/// Plaintext bytes of a frame.
+/// The number of plaintext bytes in a full frame, the unit in which a file is encrypted.
 const FRAME_BYTES: usize = 64 * 1024;
 const TAG_BYTES: usize = 16;
 const SEALED_FRAME_BYTES: u64 = (FRAME_BYTES + TAG_BYTES) as u64;
@@ -119,9 +119,9 @@ pub enum SealedError {
     /// A frame can't be decrypted.
     #[error("bytes {from} to {to} of {bytes} are damaged, cut off or altered")]
     Frame {
-        /// First byte of the frame.
+        /// The file offset at which the frame begins.
         from: u64,
-        /// First byte after the frame.
+        /// The file offset just after the frame.
         to: u64,
         /// Length of the file.
         bytes: u64,
@@ -134,8 +134,8 @@ pub enum SealedError {
 /// The cipher of one file.
 struct StreamCipher {
     frames: StreamBE32<XChaCha20Poly1305>,
-    /// A value that is derived together with the key. It matches the one in the header only if the
-    /// passphrase is correct.
+    /// A check value that is derived from the passphrase together with the key. It equals the value
+    /// in the file's header only if the passphrase is correct.
     commitment: [u8; 32],
 }
 
@@ -351,7 +351,8 @@ impl SealedFile {
         let frames =
             u32::try_from(body_len.div_ceil(SEALED_FRAME_BYTES)).map_err(|_| too_short_error)?;
 
-        // If the file was truncated, its last frame was not encrypted as the last one, and fails.
+        // Decrypt the last frame to detect truncation. The real last frame is encrypted with a flag
+        // in its nonce, so decryption fails if the file ends at any other frame.
         let sealed_file = Self { file, stream, bytes, frames, cached_frame: Mutex::new(None) };
         sealed_file.read_frame(frames - 1)?;
         Ok(sealed_file)

@@ -75,17 +75,20 @@ use keys_file::KeysFile;
 pub struct OperatorKeys {
     /// The key that protects new files; `None` to write them in plaintext.
     pub current: Option<Arc<Passphrase>>,
-    /// Earlier keys. The first start after a key rotation still needs the previous key.
+    /// The keys that were used before `current`. The first start after a key rotation still needs
+    /// the previous key.
     pub earlier: Vec<Arc<Passphrase>>,
     /// Refuse plaintext files, even if the directory claims to be unencrypted. Requires `current`.
     pub required: bool,
-    /// The scrypt cost of trying one key.
+    /// The scrypt cost parameter, which determines how expensive it is to try a key on the `KEYS`
+    /// file.
     pub cost: Cost,
 }
 
 impl Default for OperatorKeys {
-    /// Returns a configuration without keys. Its scrypt cost is moderate (16 MiB), because operator
-    /// keys should be random; it only slows down guessing in case a key is weak.
+    /// Returns a configuration without keys. The scrypt cost is moderate (16 MiB), because operator
+    /// keys should be random. scrypt is only a safeguard that slows down the guessing of a weak
+    /// key.
     fn default() -> Self {
         Self { current: None, earlier: Vec::new(), required: false, cost: Cost(14) }
     }
@@ -116,8 +119,9 @@ pub fn open(
     let was_fully_encrypted = stored.as_ref().is_some_and(|(file, _)| file.is_fully_encrypted);
     let plaintext_file = check_plaintext_files(dir, operator, was_fully_encrypted)?;
 
-    // Choose the operator key that encrypts `KEYS`. While encryption is being turned off, that is
-    // the key that has opened it. Without any key, the directory is plaintext and stays so.
+    // Choose the operator key that encrypts the `KEYS` file, which is normally the current key.
+    // While encryption is being turned off, there is no current key, so use the key that has just
+    // decrypted the file. If there is neither, the directory stays unencrypted.
     let Some(wrapping_key) = operator.current.as_ref().or(stored.as_ref().map(|(_, key)| *key))
     else {
         return Ok(Arc::clone(dir.disk()));
@@ -132,8 +136,8 @@ pub fn open(
         );
     }
 
-    // Update `KEYS`. A new operator key gets a new data key. An empty directory counts as fully
-    // encrypted from the start.
+    // Update the `KEYS` file. Generate a new data key if the operator's key has changed. An empty
+    // directory counts as fully encrypted from the start.
     let is_empty =
         stored.is_none() && plaintext_file.is_none() && files::data_subdirs(dir)?.is_empty();
     let needs_new_key = stored.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, wrapping_key));
@@ -160,7 +164,8 @@ pub fn open(
         KeyChange::begin(Arc::clone(dir), operator.clone(), Arc::clone(&keyring), keys_are_final)?;
     let disk = EncryptedDisk::new(Arc::clone(dir.disk()), keyring).with_change(change);
 
-    // The log and the state replace their own files over time, but nothing else rewrites `AUDIT`.
+    // Rewrite the `AUDIT` file with the current encryption now. Unlike log and state files, it is
+    // never replaced in normal operation.
     let audit = dir.path().join(AUDIT);
     replace_outdated(&disk, &audit).map_err(io_error("encrypt", &audit))?;
     Ok(Arc::new(disk))
@@ -171,9 +176,11 @@ fn refuses_plaintext(operator: &OperatorKeys, is_fully_encrypted: bool) -> bool 
     operator.required || (is_fully_encrypted && operator.current.is_some())
 }
 
-/// Returns the path of a plaintext file if there is one, or fails if plaintext is not allowed. This
-/// must run before the directory is changed: the log and the state would mistake refused plaintext
-/// files for corrupt ones, and remove some of them.
+/// Looks for a plaintext file in the directory. Returns its path if plaintext is allowed, and fails
+/// if it is not.
+///
+/// Call this before anything changes the directory. The code that opens the log and the state would
+/// mistake forbidden plaintext files for corrupt files, and remove some of them.
 fn check_plaintext_files(
     dir: &DataDir,
     operator: &OperatorKeys,
@@ -191,8 +198,8 @@ fn check_plaintext_files(
     }
 }
 
-/// Rewrites a small file with the current encryption if it is outdated. This is for files that
-/// neither the log nor the state replaces.
+/// Rewrites a small file with the current encryption, unless it already uses that encryption. Log
+/// and state files don't need this, because normal operation replaces them over time.
 fn replace_outdated(disk: &EncryptedDisk, path: &Path) -> io::Result<()> {
     if !disk.is_outdated(path)? {
         return Ok(());
@@ -201,8 +208,8 @@ fn replace_outdated(disk: &EncryptedDisk, path: &Path) -> io::Result<()> {
     disk::replace(disk, path, &content)
 }
 
-/// Returns a disk with the data keys of `dir`, for reading and changing copies of its log and
-/// state. Unlike [`open`], this changes nothing in `dir`.
+/// Returns a disk that encrypts and decrypts with the data keys of `dir`. Use it to read and change
+/// copies of that directory's log and state. Unlike [`open`], this changes nothing in `dir`.
 ///
 /// # Errors
 /// Returns an [`EncryptionError`] whose message describes the remedy.
@@ -220,7 +227,7 @@ pub fn open_copies(
         return Ok(inner);
     }
 
-    // `true` encrypts the files that are written to the copies.
+    // `true` makes the returned disk encrypt the files that it writes.
     let keyring =
         Keyring::new(stored.map_or_else(Vec::new, |file| file.keys), true, seeded_random(seed)?);
     if refuses_plaintext(operator, is_fully_encrypted) {

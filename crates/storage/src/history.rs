@@ -34,12 +34,15 @@ use database::Database;
 const DAY: DurationMs = DurationMs::from_secs(24 * 3600);
 /// Interval between removals of expired days, and the backoff for writes after a failure.
 const MAINTENANCE_INTERVAL: DurationMs = DurationMs::from_secs(60);
-/// Number of prefixes that a rewrite reads per batch. Their entries must fit in memory.
+/// The number of key prefixes that [`History::rewrite`] reads per batch. All entries with those
+/// prefixes must fit in memory.
 const REWRITE_BATCH_PREFIXES: usize = 64;
 /// A database counts as failed if a call takes longer than this.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Key of each day's metadata entry. Its value is the time since which the day's events are
-/// complete. The id of the previous stored day follows if no events were lost between the two days.
+/// The key of the metadata entry in each day's database. The entry's value consists of:
+///
+/// 1. the time since which the database has lost no events,
+/// 2. the id of the previous day's database, but only if no events were lost between the two.
 const DAY_START_KEY: &[u8] = b"begun";
 
 /// Identifies a day's database: the number of days since 1970, and an attempt number that increases
@@ -56,18 +59,19 @@ pub struct History {
     /// Returns how many more bytes of free disk space the node needs, or 0 if it has enough.
     bytes_to_free: Box<dyn Fn() -> u64 + Send>,
     open_databases: BTreeMap<DayId, Database>,
-    /// The days that are waiting to be compacted. The first one may be in progress.
+    /// The days whose databases are waiting to be compacted. The compaction of the first day may
+    /// already be running.
     compaction_queue: VecDeque<DayId>,
-    /// The partial copy of the day that is being compacted.
+    /// The new database that the running compaction is filling, if there is one.
     copy: Option<DayCopy>,
-    /// The day that receives new entries.
+    /// The id of the database that receives new entries.
     today: Option<DayId>,
     /// Databases that have failed in this process. Their ids are never reused.
     failed: Vec<DayId>,
     /// The end of the backoff after a failure. New entries are refused before this time.
     retry_at: UnixMs,
     next_maintenance: UnixMs,
-    /// Whether entries were lost since the current day's start time was recorded.
+    /// Whether entries were lost, and today's database doesn't record that gap yet.
     has_gap: bool,
     timeout: Duration,
 }
@@ -97,10 +101,10 @@ impl History {
         }
     }
 
-    /// Writes `entries` to the current day, then removes the `replaced` keys from that day.
+    /// Writes `entries` to today's database, and then removes the keys in `replaced` from it.
     ///
     /// # Errors
-    /// Fails if the day can't be opened or written. The entries are then lost.
+    /// Fails if the database can't be opened or written. The entries are then lost.
     pub fn put(
         &mut self,
         now: UnixMs,
@@ -111,7 +115,8 @@ impl History {
         self.write(today, entries, replaced).inspect_err(|_| self.back_off(now))
     }
 
-    /// Writes to a day's database, and to its compaction copy if there is one.
+    /// Writes to a day's database. If that database is being compacted, also writes to the copy
+    /// that will replace it.
     fn write(
         &mut self,
         day_id: DayId,
@@ -151,8 +156,8 @@ impl History {
         result.inspect_err(|_| self.back_off(now))
     }
 
-    /// Records that events were lost. The next maintenance run then resets the time since which the
-    /// history is reported as complete.
+    /// Records that events were lost. After the next maintenance run, the history reports that it
+    /// is complete only from that run on.
     pub fn record_gap(&mut self) {
         self.has_gap = true;
     }
@@ -162,15 +167,17 @@ impl History {
         self.has_gap = true;
     }
 
-    /// Removes old days, and opens or creates the database of `day`. Returns its id.
+    /// Removes the databases of expired days. Then opens or creates the database for `day`, and
+    /// returns that database's id.
     fn roll_over(&mut self, day: u64, now: UnixMs) -> io::Result<DayId> {
-        // Forget the current database after midnight. Also forget it after a gap, so that its start
-        // time is written again below.
+        // Clear `self.today` if the date has changed. Also clear it if entries were lost, so that
+        // the code below stores a new time from which the history is complete.
         self.today = self.today.filter(|today| today.0 == day && !self.has_gap);
         self.close_old();
         RealDisk.create_dir_all(&self.dir)?;
 
-        // Pruning may remove the day that is being compacted, even if it then fails.
+        // Pruning may remove the database that is being compacted, even if pruning then fails. So
+        // discard that database's partial copy before returning any error.
         let retained = self.prune(day);
         self.abandon_orphaned_copy();
         let retained = retained?;
@@ -178,13 +185,15 @@ impl History {
             return Ok(today);
         }
 
-        // Use the day's existing database, or else an attempt number that has not failed yet.
+        // Use the day's existing database if there is one. Otherwise choose an id whose attempt
+        // number is higher than that of every database that has failed on this day.
         let attempts = self.failed.iter().filter(|failed| failed.0 == day);
         let next_attempt = attempts.map(|failed| failed.1 + 1).max().unwrap_or(0);
         let today =
             retained.iter().copied().find(|day_id| day_id.0 == day).unwrap_or((day, next_attempt));
 
-        // Link the day to the previous one only if no events were lost between them.
+        // Today's database stores the id of the previous day's database, to show that no events are
+        // missing between them. Omit that id if events were lost.
         let has_gap = self.has_gap;
         let previous = retained.iter().rfind(|other| other.0 < day).filter(|_| !has_gap);
         let previous = previous.map(|previous| encode_day_id(*previous)).unwrap_or_default();
@@ -203,8 +212,8 @@ impl History {
         Ok(today)
     }
 
-    /// Removes expired days, then the oldest days until the node has enough free space. Returns the
-    /// remaining days.
+    /// Removes the databases of expired days. If disk space is short, also removes the oldest
+    /// remaining databases until enough is free. Returns the ids of the remaining databases.
     fn prune(&self, day: u64) -> io::Result<Vec<DayId>> {
         let is_old =
             |day_id: &DayId| self.failed.contains(day_id) || day_id.0 + self.retention_days <= day;
@@ -218,8 +227,8 @@ impl History {
             let oldest = self.path(retained.remove(0));
             let bytes = RealDisk.open_to_read(&oldest.join("db")).and_then(|file| file.len());
             RealDisk.remove_dir_all(&oldest)?;
-            // Subtract the size instead of querying the free space again, because some file systems
-            // report freed space much later.
+            // Subtract the removed database's size instead of querying the free space again,
+            // because some file systems report freed space much later.
             bytes_to_free = bytes_to_free.saturating_sub(bytes.unwrap_or(0));
         }
 
@@ -231,9 +240,11 @@ impl History {
         Ok(retained)
     }
 
-    /// Calls `read` with each day's entries that match one of `prefixes`, newest day first, until
-    /// `read` returns `false`. Returns the time since which the history is complete, or `None` if
-    /// it is empty.
+    /// Searches the history day by day, newest day first. Passes each day's entries whose keys
+    /// start with one of `prefixes` to `read`, until `read` returns `false`.
+    ///
+    /// Returns the time since which the history has lost no entries, or `None` if the history is
+    /// empty.
     pub fn find(
         &mut self,
         prefixes: &[Vec<u8>],
@@ -245,7 +256,8 @@ impl History {
         let mut expected_day = day_ids.last().map(|day_id| encode_day_id(*day_id));
 
         for day_id in day_ids.into_iter().rev() {
-            // After `read` has returned `false`, older days are opened only for their start times.
+            // Once `read` has returned `false`, fetch no more entries. Older databases must still
+            // be opened, to find out how far back the history is complete.
             let day_prefixes = if wants_more { prefixes.to_vec() } else { Vec::new() };
             let day = self.with_database(day_id, move |db| {
                 Ok((scan_prefixes(db, &day_prefixes)?, db.get(DAY_START_KEY)?))
@@ -254,8 +266,8 @@ impl History {
             let Ok((entries, day_start)) = day else { continue };
             wants_more = wants_more && read(entries);
 
-            // Follow the links from each day to the previous one. The history is complete back to
-            // the first missing link.
+            // Each day's database stores the id of the previous day's database, unless events were
+            // lost between them. The history is complete as far back as this chain is unbroken.
             let day_start = day_start.as_deref().and_then(|value| value.split_first_chunk::<8>());
             if let Some((started_at, previous)) =
                 day_start.filter(|_| expected_day == Some(encode_day_id(day_id)))
@@ -267,11 +279,12 @@ impl History {
         complete_since
     }
 
-    /// Passes each entry that matches one of `prefixes` to `change`, and stores any new value that
-    /// `change` returns.
+    /// Passes each entry whose key starts with one of `prefixes` to `change`, and stores any new
+    /// value that `change` returns.
     ///
     /// # Errors
-    /// Fails if a day can't be rewritten now; retry later. A corrupt day is removed instead.
+    /// Fails if a day's database can't be rewritten now; retry later. A corrupt database causes no
+    /// error, and is removed.
     pub fn rewrite(
         &mut self,
         prefixes: &[Vec<u8>],
@@ -313,10 +326,10 @@ impl History {
         self.with_database(day_id, |db| db.flush().map(drop))
     }
 
-    /// Removes all days.
+    /// Removes the databases of all days.
     ///
     /// # Errors
-    /// The operating system's error if a day can't be removed.
+    /// The operating system's error if a database can't be removed.
     pub fn clear(&mut self) -> io::Result<()> {
         self.today = None;
         self.abandon_compaction();
@@ -353,12 +366,12 @@ impl History {
         self.failed.push(day_id);
         self.has_gap |= self.today == Some(day_id);
         self.today = self.today.filter(|today| *today != day_id);
-        // If this fails, the next rollover removes the directory.
+        // Ignore a failure: the next pruning of old days removes the directory.
         let _ = RealDisk.remove_dir_all(&self.path(day_id));
         self.abandon_orphaned_copy();
     }
 
-    /// Returns the ids of the days on disk, oldest first.
+    /// Returns the ids of the daily databases on disk, oldest first.
     fn list_days(&self) -> io::Result<Vec<DayId>> {
         let names = match RealDisk.list(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -379,7 +392,8 @@ impl History {
         self.dir.join(format!("{day}-{attempt}"))
     }
 
-    /// Runs `call` on a day's database. Removes the day if it is corrupt, panics or times out.
+    /// Runs `call` on a day's database. Removes the database if it is corrupt, or if the call
+    /// panics or times out.
     fn with_database<T: Send + 'static>(
         &mut self,
         day_id: DayId,

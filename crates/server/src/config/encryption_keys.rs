@@ -25,8 +25,8 @@ const KEY_BYTES_MAX: usize = 1024;
 const OUTPUT_BYTES_MAX: usize = 4 * KEY_BYTES_MAX;
 /// Timeout for a key command, which may wait for a slow service or for user input.
 const KEY_COMMAND_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// How long to wait for EOF after the command exits. An agent that the command spawned may keep
-/// stdout open forever.
+/// How long to wait for the end of a key command's output after the command has exited. A
+/// background process that the command started may keep stdout open forever.
 const OUTPUT_EOF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error loading an encryption key. It never contains the key.
@@ -223,7 +223,8 @@ mod tests {
             assert_eq!((keys.current.is_some(), keys.earlier.len()), (true, 1));
         }
 
-        // With "off" first, no key is current. `PATH` may be too short or too long for a key.
+        // If the first entry is "off", there is no current key. The test also accepts an error,
+        // because the value of `PATH`, which serves as the old key, may have an invalid length.
         let keys = read(&list(&["off", "env:PATH"])).await;
         assert!(keys.is_err() || keys.unwrap().current.is_none());
     }
@@ -263,7 +264,8 @@ mod tests {
             assert!(!error.contains("echo short"), "a command may contain a secret: {error}");
         }
 
-        // A key that is pasted as an entry is not quoted either.
+        // If the operator pastes the key itself into the setting, the error must not reveal the key
+        // either.
         let error = read(&list(&[KEY])).await.unwrap_err().to_string();
         assert!(error.contains("entry 1") && !error.contains(KEY), "{error}");
         let errors: Vec<String> =

@@ -3,15 +3,16 @@
 use super::layers::{ConfigError, Origin};
 use super::{Config, KEYS, SettingError};
 
-/// The result of merging all configuration layers, including any errors.
+/// The result of merging the configuration file, environment and flags, including any errors.
 #[derive(Debug, Default)]
 pub struct ConfigReport {
-    /// The effective settings. If a value can't be parsed, its setting keeps the value from a
-    /// source of lower precedence, or the default.
+    /// The effective settings. A value that can't be parsed is ignored, so its setting has the
+    /// value from a source of lower precedence, or the default.
     pub config: Config,
-    /// All errors, in layer order.
+    /// All errors, ordered by source: the file, the environment, and then the flags.
     pub faults: Vec<ConfigError>,
-    /// The key and origin of each assignment. Later assignments override earlier ones.
+    /// Each setting that the file, the environment or a flag has set, together with that source.
+    /// Later entries override earlier entries.
     assignments: Vec<(&'static str, Origin)>,
 }
 
@@ -22,9 +23,10 @@ pub struct Source {
     pub key: &'static str,
     /// The value as TOML, with secret hashes redacted.
     pub value: String,
-    /// The layer that set the value, or `None` for the default.
+    /// The source of the value (the file, an environment variable or a flag), or `None` for the
+    /// default.
     pub origin: Option<Origin>,
-    /// The layers whose values were overridden.
+    /// The other sources that set this key, but were overridden by `origin`.
     pub overruled: Vec<Origin>,
 }
 
@@ -35,7 +37,8 @@ impl ConfigReport {
         Self { faults: vec![error], ..Self::default() }
     }
 
-    /// Records the result of setting a key. `None` means that the key is unknown.
+    /// Records the result of assigning a value to a setting. A result of `None` means that no such
+    /// setting exists.
     pub(super) fn record(
         &mut self,
         key: &str,
@@ -60,7 +63,8 @@ impl ConfigReport {
         let sources = KEYS.iter().map(|key| {
             let origins = self.assignments.iter().filter(|(name, _)| *name == key.name);
             let mut overruled: Vec<Origin> = origins.map(|(_, origin)| origin.clone()).collect();
-            // The last assignment is in effect, and has overridden the earlier ones.
+            // The last source that set this key provides its value. The remaining sources were
+            // overridden.
             let origin = overruled.pop();
 
             let value = match key.name {

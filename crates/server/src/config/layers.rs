@@ -41,12 +41,12 @@ pub enum ConfigError {
         #[source]
         source: Box<toml::de::Error>,
     },
-    /// A key that does not exist.
+    /// The configuration contains a setting that does not exist.
     #[error("unknown key `{key}` in {origin}: {}", unknown_key_advice(key))]
     UnknownKey {
         /// The key.
         key: String,
-        /// The layer that contains the key.
+        /// The source of the unknown key: the file, an environment variable or a flag.
         origin: Origin,
     },
     /// A value of the wrong type.
@@ -54,7 +54,7 @@ pub enum ConfigError {
     Value {
         /// The key.
         key: String,
-        /// The layer that contains the value.
+        /// The source of the invalid value: the file, an environment variable or a flag.
         origin: Origin,
         /// The expected type and the actual value.
         source: SettingError,
@@ -175,7 +175,7 @@ impl Layers {
         self
     }
 
-    /// Merges the layers and validates the result.
+    /// Merges the configuration file, environment and flags, and validates the result.
     ///
     /// # Errors
     /// Returns the first [`ConfigError`], which names the key and its origin.
@@ -184,7 +184,8 @@ impl Layers {
         if report.faults.is_empty() { Ok(report.config) } else { Err(report.faults.remove(0)) }
     }
 
-    /// Merges and validates the layers. Reports each value's origin and all errors.
+    /// Merges the configuration file, environment and flags, and validates the result. Reports the
+    /// source of each value, and all errors.
     #[must_use]
     pub fn explain(&self) -> ConfigReport {
         let mut report = ConfigReport::default();

@@ -100,7 +100,7 @@ scalar_settings! {
     bool, "true or false", toml::Value::as_bool;
 }
 
-/// An optional setting, whose default is derived from another setting.
+/// A setting that may be left unset, in which case its value is derived from another setting.
 impl<T: Setting> Setting for Option<T> {
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
         T::from_toml(value).map(Some)

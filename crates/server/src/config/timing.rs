@@ -10,7 +10,7 @@ use super::check::ValidationErrors;
 use super::setting::keyword_enum;
 use jeton_core::ids::millis;
 
-/// How far apart the nodes are.
+/// A preset for the Raft timers, chosen by the network distance between the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Timing {
     /// All nodes are in one region.
@@ -85,7 +85,8 @@ impl Config {
         faults.check_range("election_max_ms", election_max, 0, 600_000);
     }
 
-    /// Returns a warning for each timer that is set below the multi-region preset.
+    /// Returns a warning for each Raft timer that is configured to be shorter than in the
+    /// multi-region preset.
     pub(crate) fn short_timer_warnings(&self) -> Vec<String> {
         if self.timing == Timing::Local {
             return Vec::new();

@@ -44,11 +44,11 @@ const HEALTH_PATH_PREFIX: &str = "/grpc.health.v1.Health/";
 /// The path prefix of `ClusterService`, which reports the status and forms a new cluster.
 const CLUSTER_PATH_PREFIX: &str = "/jeton.admin.v1.ClusterService/";
 
-/// The steps that every HTTP request passes before it is routed.
+/// The middleware of the client port, which checks every gRPC or HTTP request before it is routed.
 #[derive(Clone)]
 pub(crate) struct Gate {
     pub(crate) health: LocalService,
-    /// Reports the cluster's status until the node has started.
+    /// The service that reports the cluster's status while the node is still starting.
     pub(crate) startup_service: LocalService,
     pub(crate) progress: Arc<StartProgress>,
     pub(crate) access: Arc<Access>,
@@ -67,7 +67,8 @@ impl Gate {
         })
     }
 
-    /// Runs a request through all steps.
+    /// Runs all of the client port's checks on a request, and then passes the request to its
+    /// handler.
     fn handle(&self, mut request: Request<Body>) -> ResponseFuture {
         let slot = request.extensions().get::<Arc<ConnectionSlot>>().cloned();
         if let Some(slot) = slot {
@@ -82,8 +83,9 @@ impl Gate {
         self.handle_within_limit(request)
     }
 
-    /// Handles a request that has passed the connection limit: steps 3 to 8 in the module
-    /// documentation.
+    /// Handles a request that the connection limit has admitted. Checks its web origin, whether the
+    /// node has started, its deadline and the caller's access, and then calls its handler (steps 3
+    /// to 8 in the module documentation).
     fn handle_within_limit(&self, request: Request<Body>) -> ResponseFuture {
         if !self.access.is_enabled()
             && let Err(failure) = self.origin_policy.check(&request)
@@ -101,7 +103,8 @@ impl Gate {
         }
 
         let caller = access::caller(request.extensions());
-        // A path that is not an API method passes here, because its handler does the access check.
+        // Check access only for API methods. The handlers of all other paths check access
+        // themselves.
         let is_authorized = port::api_method_name(&request).is_none_or(|method| {
             self.access.check(&method, &caller, None).is_ok()
                 && self.access.can_identify_locally(&caller)
@@ -113,7 +116,8 @@ impl Gate {
         }
     }
 
-    /// Returns the request's remote peer. A proxy may report a different one for each request.
+    /// Returns the remote party that sent the request. This is determined per request, because a
+    /// proxy may forward several callers' requests on one connection.
     fn remote(&self, slot: &ConnectionSlot, headers: &HeaderMap) -> Arc<Remote> {
         let remote = &slot.remote;
         let caller = remote.is_trusted_proxy.then(|| self.proxies.caller(headers)).flatten();
@@ -161,8 +165,9 @@ fn refuse(request: &Request<Body>, failure: Failure) -> ResponseFuture {
     Box::pin(async { Ok(response) })
 }
 
-/// Waits until this node has caught up with the leader, and then checks the caller's access again,
-/// because its identity or role may be new. Handles the request if access is granted.
+/// Checks a caller's access a second time, after this node has caught up with the leader. The first
+/// check may have failed only because the node had not yet applied the caller's new identity or
+/// role. Handles the request if access is granted.
 async fn handle_after_catch_up(
     port: Port,
     access: Arc<Access>,
@@ -182,7 +187,8 @@ async fn handle_after_catch_up(
     handle_with_backpressure(&port, request).await
 }
 
-/// Handles a request, and charges the response to its connection until the caller has read it.
+/// Handles a request. The response counts towards the connection's buffer limit until the caller
+/// has read it.
 fn handle_with_backpressure(port: &Port, request: Request<Body>) -> ResponseFuture {
     let path = request.uri().path();
     if request.extensions().get::<Arc<ConnectionSlot>>().is_none()
@@ -200,7 +206,8 @@ fn handle_with_backpressure(port: &Port, request: Request<Body>) -> ResponseFutu
     Box::pin(async move { Ok(response.await?.map(|body| unread.count_until_read(body, None))) })
 }
 
-/// Handles a listing request once there is buffer capacity for the page.
+/// Handles a request for one page of a listing, after waiting until there is buffer space for the
+/// response.
 async fn handle_listing(
     port: Port,
     unread: Arc<UnreadResponses>,

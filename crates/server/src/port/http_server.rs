@@ -44,7 +44,8 @@ pub(crate) async fn serve(
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
-        // This timeout is for calls whose body never arrives. Other calls have their own deadlines.
+        // This timeout only catches calls whose body never arrives. All other calls end by their
+        // own deadlines.
         .timeout(Duration::from_millis(DEADLINE_MS_MAX));
 
     let mut incoming = Box::pin(incoming);
@@ -52,7 +53,8 @@ pub(crate) async fn serve(
     loop {
         let connection = tokio::select! {
             biased;
-            // This arm also runs if the sender was dropped, since no stop could be requested later.
+            // Stop on request. Also stop if the sender of `closing` was dropped, because nothing
+            // could stop the server after that.
             _ = closing.wait_for(|closing| *closing) => break,
             Some(result) = servers.join_next() => {
                 result.unwrap_or(Ok(()))?;
@@ -73,7 +75,8 @@ pub(crate) async fn serve(
             }
         };
 
-        // The stream must stay pending, because tonic shuts down when it ends.
+        // Give tonic a stream that yields this one connection and then never ends. tonic shuts its
+        // server down when the stream of connections ends.
         let single_connection = stream::iter([io::Result::Ok(connection)]).chain(stream::pending());
         servers.spawn(server.clone().serve_with_incoming_shutdown(
             gate.clone(),

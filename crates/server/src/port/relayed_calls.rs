@@ -41,8 +41,8 @@ impl RelayHandler for RelayedCalls {
         let parts = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
         let report = parts.map(|(dispatcher, transmitter)| {
             let mut report = cluster::report(dispatcher.services(), status).encode_to_vec();
-            // Concatenated protobuf messages parse as one message. Each consumer decodes its own
-            // fields, and skips the rest.
+            // Append the other components' reports. Concatenated protobuf messages parse as one
+            // message, from which each component on the receiving node decodes only its own fields.
             report.extend(local_checks::report(status).encode_to_vec());
             report.extend(transmitter.report());
             report
@@ -76,7 +76,8 @@ impl RelayHandler for RelayedCalls {
                     GetOverviewRequest::PATH => {
                         Ok(overview::local_overview(services).encode_to_vec().into())
                     }
-                    // Bypass the audit log, which covers only this node's own callers.
+                    // Don't write the relayed call to the audit log. A node audits only the calls
+                    // that it receives directly.
                     _ => {
                         let service = port?.get()?.grpc.service(path)?.on_behalf_of(&extensions);
                         service.unary(&PathAndQuery::from_static(path), message, deadline).await

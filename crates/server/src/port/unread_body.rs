@@ -20,7 +20,7 @@ use tonic::codegen::http::{Request, Version};
 
 use crate::port::is_grpc;
 
-/// How long a refusal waits for the request's body.
+/// How long the node waits for the rest of a refused request's body before it sends the refusal.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum number of body bytes to drain before sending a refusal.
 const DISCARD_BYTES_MAX: usize = 64 * 1024;
@@ -59,8 +59,8 @@ async fn discard(mut body: Body) {
     }
 }
 
-/// A request body that is sent back through `owner` if the handler drops it without reading all of
-/// it.
+/// A wrapper around a request body. If the handler drops the body before reading all of it, the
+/// wrapper sends the body to the channel `owner`, so that the rest can be drained.
 struct ReclaimableBody {
     body: Body,
     owner: Option<oneshot::Sender<Body>>,
@@ -89,8 +89,8 @@ impl http_body::Body for ReclaimableBody {
 impl Drop for ReclaimableBody {
     fn drop(&mut self) {
         if let Some(owner) = self.owner.take().filter(|_| !self.body.is_end_stream()) {
-            // Sending fails if the response has already been sent. The body is then no longer
-            // needed.
+            // Handing the body back fails if the response has already been sent. The body then no
+            // longer needs to be drained.
             let _ = owner.send(std::mem::take(&mut self.body));
         }
     }

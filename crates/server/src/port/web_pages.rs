@@ -21,8 +21,9 @@ use tonic::codegen::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN, REFERER, USER_
 use tonic::codegen::http::uri::Authority;
 use tonic::codegen::http::{HeaderMap, Request};
 
-/// The header in which a browser reports a request's initiator. `Sec-Fetch-Mode` can't identify a
-/// browser, because Node.js sends it, too.
+/// The header in which a browser reports which site initiated a request. Its presence shows that
+/// the caller is a browser. `Sec-Fetch-Mode` would not show that, because Node.js sends that
+/// header, too.
 const FETCH_SITE: &str = "sec-fetch-site";
 /// Maximum number of characters of an origin that an error message quotes.
 const QUOTED_ORIGIN_CHARS_MAX: usize = 128;
@@ -66,7 +67,8 @@ impl OriginPolicy {
     }
 
     fn accepts_origin(&self, origin: &str, host: Option<&Authority>, headers: &HeaderMap) -> bool {
-        // A proxy may have replaced `Host`, so also accept the browser's own same-origin header.
+        // A proxy may have rewritten `Host`, so that it differs from `Origin`. So the request also
+        // counts as same-origin if the browser reports that in `Sec-Fetch-Site`.
         let is_same_origin = headers.get(FETCH_SITE).is_some_and(|site| site == "same-origin");
         let is_own_page = |page: Authority| {
             self.is_trusted_host(page.host())

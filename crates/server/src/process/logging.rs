@@ -26,9 +26,9 @@ pub enum LoggingError {
     ReloadFailed(#[source] tracing_subscriber::reload::Error),
 }
 
-/// Silences lines that openraft repeats endlessly: sixty times a second while there is no leader,
-/// and for each failed call to an unreachable peer. The node itself logs once who leads, and which
-/// members are unreachable.
+/// A log filter that silences openraft's repeated lines. openraft would log sixty times a second
+/// while there is no leader, and for each failed call to an unreachable peer. The node logs leader
+/// changes and unreachable members itself, once each.
 const OPENRAFT_NOISE_FILTER: &str = "openraft=warn,openraft::core::heartbeat=error,\
                           openraft::core::raft_core=error,\
                           openraft::replication=error,\
@@ -51,8 +51,9 @@ pub enum LogFormat {
     Json,
 }
 
-/// Appends the `openraft` directives to a filter, unless the filter mentions openraft. Ignores
-/// whitespace. An empty filter means the default, so that it doesn't silence the log.
+/// Returns the log filter to install: `filter`, followed by the directives in `openraft` unless
+/// `filter` already mentions openraft. Ignores whitespace. An empty `filter` is replaced by the
+/// default, because it would otherwise silence the log.
 fn expand_filter(filter: &str, openraft: &str) -> String {
     let parts: Vec<&str> = split_directives(filter).collect();
     let filter = if parts.is_empty() { DEFAULT_FILTER.to_owned() } else { parts.join(",") };
@@ -203,8 +204,8 @@ pub fn init(log_filter: &str, format: LogFormat) -> Result<FilterHandle, Logging
     let builder = tracing_subscriber::fmt()
         .with_env_filter(parse_filter(log_filter, OPENRAFT_NOISE_FILTER)?)
         .with_writer(LogWriter);
-    // Don't report failed writes. The report would go to stderr, too, and panic if stderr is
-    // closed.
+    // Don't report failures to write a log line. Such a report would also go to stderr, and
+    // printing it would panic if stderr is closed.
     let builder = builder.log_internal_errors(false);
 
     let replace: Box<ReplaceFilter> = match format {

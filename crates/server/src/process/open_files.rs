@@ -6,7 +6,9 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors reserved for the log, base files, peers, calls to receivers, and excess connections.
+/// The number of file descriptors that regular client connections may not use. They are reserved
+/// for the log, base files, peers, calls to receivers, and the few connections that are accepted
+/// beyond the connection limit.
 const RESERVED_DESCRIPTORS: usize = 384;
 
 /// Raises the soft limit on open files to the hard limit, and returns the resulting limit.
@@ -24,8 +26,8 @@ pub(crate) fn connections_max(wanted: usize, files: usize) -> usize {
     wanted.min(files.saturating_sub(RESERVED_DESCRIPTORS).max(files / 4)).max(1)
 }
 
-/// Returns how many connections are accepted beyond the limit, for health checks and
-/// unauthenticated callers. As many connections again may be in the process of closing.
+/// Returns how many connections the node accepts beyond its connection limit, for health checks and
+/// unauthenticated callers. In addition, up to the same number of connections may still be closing.
 pub(crate) fn excess_connections_max(files: usize) -> usize {
     (files / 16).clamp(4, 64)
 }
@@ -41,7 +43,8 @@ mod tests {
         assert_eq!(connections_max(4_096, 256), 64);
         assert_eq!(connections_max(100, 1_024), 100);
 
-        // A quarter of the descriptors stays free, even with all excess and closing connections.
+        // A quarter of the file descriptors must stay free, even counting the connections that are
+        // accepted beyond the limit and those that are still closing.
         for files in [128, 256, 512, 1_024, 1 << 20] {
             assert!(
                 connections_max(4_096, files) + 2 * excess_connections_max(files)

@@ -27,7 +27,8 @@ async fn check(rig: &Rig, tokens: Vec<v1::AccessClaims>) -> v1::CheckAccessRespo
     rig.revocations().check_access(with_deadline(request)).await.expect("a response").into_inner()
 }
 
-/// Returns for each token the basis on which it was denied, or `None` if it is active.
+/// Returns for each token the criterion by which it was denied, such as its `jti` or family, or
+/// `None` if the token is active.
 fn denial_bases(response: v1::CheckAccessResponse) -> Vec<Option<Basis>> {
     let verdicts = response.answers.into_iter().map(|access| access.verdict.expect("a verdict"));
     verdicts
@@ -85,7 +86,8 @@ async fn batch_check_evaluates_each_access_token_separately() {
     };
     rig.revocations().revoke_where(with_deadline(revoke_alice)).await.expect("a response");
 
-    // Only the token "b" is still active. `Unspecified` stands for that here.
+    // Only the token "b" is still active. In `expected`, `Basis::Unspecified` marks the active
+    // token.
     let actual = denial_bases(check(&rig, tokens(before)).await);
     let expected = [Basis::Jti, Basis::Unspecified, Basis::Position, Basis::Iat, Basis::Family];
     let expected = expected.map(|basis| (basis != Basis::Unspecified).then_some(basis));

@@ -29,7 +29,8 @@ enum Endpoint {
     GrpcPipeline,
     Json,
     JsonTransaction,
-    /// `EraseSubject`, which bypasses the dispatcher and is therefore not rate limited.
+    /// `EraseSubject`. It is not rate limited, because it bypasses the dispatcher that applies the
+    /// rate limits to other operations.
     Erasure,
     OAuthRevocation,
     GlobalRevocationByClient,
@@ -54,7 +55,8 @@ const ENDPOINTS: [(Endpoint, &str); 11] = [
     (Endpoint::RedisFlushInScriptTransaction, "FlushKeys"),
 ];
 
-/// The admission result as a caller sees it, independent of the protocol.
+/// Whether the node admitted a call, or why it refused the call, in a form that is the same for all
+/// protocols.
 #[derive(Debug, PartialEq)]
 enum AdmissionOutcome {
     Admitted,
@@ -66,7 +68,8 @@ enum AdmissionOutcome {
 }
 
 impl AdmissionOutcome {
-    /// Classifies an error message. Returns `None` if it is not an admission error.
+    /// Determines from an error message why the node refused to admit a call. Returns `None` for
+    /// errors with other causes.
     fn from_message(text: &str) -> Option<Self> {
         let known = [
             ("may not", Self::Forbidden),
@@ -310,7 +313,8 @@ async fn every_endpoint_audits_revocations_and_refused_callers() {
             wait_for_audit_lines(&rig, |lines| lines.len() > line_count).await.remove(line_count);
         let is_redis =
             matches!(endpoint, Endpoint::RedisFlush | Endpoint::RedisFlushInScriptTransaction);
-        // A Redis caller is anonymous after its failed `AUTH`, which the previous line records.
+        // For Redis, the refusal's audit line has no user name, because the caller's `AUTH` has
+        // failed. The failed `AUTH` has its own audit line.
         let name = if is_redis { Value::Null } else { forbidden.audit_name(endpoint).into() };
         assert_eq!((&refusal["user.name"], &refusal["event.outcome"]), (&name, &json!("failure")));
         assert_eq!(refusal["source.ip"], "127.0.0.1", "{endpoint:?}");
@@ -385,7 +389,7 @@ async fn every_endpoint_refuses_a_write_whose_deadline_passed_during_a_stall() {
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;
 
-    // A stall that is shorter than the deadline doesn't affect a write.
+    // A write still succeeds if the node stalls for less time than the write's deadline allows.
     stall(1);
     assert_eq!(redis.execute(&["SET", "session", "alice"]).await, "OK", "within the deadline");
 

@@ -26,7 +26,7 @@ const RECENT_LOGINS: usize = 6;
 
 /// A login with one access token. Its ids are numeric, so claims can encode them as numbers.
 struct Login {
-    /// The `jti`, and the id of the session and of the grant.
+    /// One id that serves as the token's `jti`, the session id and the grant id.
     id: String,
     subject: String,
     client: String,
@@ -78,7 +78,8 @@ impl Fixture {
     /// parent of the new family.
     async fn log_in(&mut self, parent: Option<usize>) -> Result<(), Error> {
         let id = self.logins.len().to_string();
-        // Use only three values of each, so that one revocation affects several logins.
+        // Use only three subjects, three clients and three devices, so that one revocation affects
+        // several logins.
         let [mut subject, client, device] =
             [3, 3, 3].map(|limit| self.random_below(limit).to_string());
         let parent = parent.map(|index| &self.logins[index]);
@@ -169,7 +170,8 @@ impl Fixture {
         }
     }
 
-    /// Asserts that all checks agree on the recent tokens. Returns whether each token is active.
+    /// Asserts that `CheckAccess`, introspection and a view agree on the tokens of the newest
+    /// logins. Returns whether each token is active.
     async fn assert_checks_agree(&self, step: &str) -> Result<Vec<bool>, Error> {
         let claims: Vec<_> = self.recent_logins().iter().map(Login::claims).collect();
         let checked =
@@ -183,7 +185,8 @@ impl Fixture {
                 post(&self.rig, INTROSPECT, API_AUTH, &login.introspection_body).await.json();
             assert_eq!(introspected["active"], is_active, "{step}: {claims:?} is {access:?}");
 
-            // A view can't look up a token's login, so the token must name its family and session.
+            // Compare with the view only if the token has a family claim and a session claim.
+            // Unlike the cluster, a view can't look up which login a token belongs to.
             if login.has_family_claim && login.has_session_claim {
                 let admits = view.check_or_ask(&claims, TEST_TIMEOUT).await?.allows();
                 assert!(is_active || !admits, "{step}: a view admits {claims:?}, {access:?}");

@@ -71,7 +71,7 @@ async fn audit_line_records_the_address_behind_a_trusted_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_calls_and_bulk_revocations_are_audited() {
     let rig = start_with_audit_log().await;
-    // The line is written before the response, so the test doesn't wait.
+    // The node writes the audit line before it responds, so the line must already exist.
     let entries = wait_for_audit_lines(&rig, |_| true).await;
     let creation = entries.last().expect("a line");
     assert_eq!(
@@ -107,7 +107,7 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     assert_eq!(failed["jeton.request"]["settings"], json!({ "shadow": true }));
     assert_eq!((&failed["trace.id"], &creation["trace.id"]), (&json!(trace), &Value::Null));
 
-    // The credentials for a receiver are left out.
+    // The audit line must not contain the credentials with which the node calls a receiver.
     let stream = json!({ "tenant": TENANT, "id": "rp", "poll": true });
     let body = json!({ "stream": stream, "authorization": "QmVhcmVyIHNlY3JldA==" }).to_string();
     let path = "/admin/v1/SignalService/SetStream";

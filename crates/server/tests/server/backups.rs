@@ -119,7 +119,8 @@ async fn blocked_passphrase_read_is_reported_and_backups_recover() {
     config.backup_passphrase_file = pipe.clone();
     let rig = Rig::start_with(dir, config).await;
 
-    // Opening the write end blocks until the node opens the pipe. Nothing is ever written.
+    // Open the named pipe for writing, which blocks until the node opens it for reading. The test
+    // never writes, so the node's read hangs.
     let open = move || std::fs::OpenOptions::new().write(true).open(&pipe).map(|file| (file, pipe));
     let (_writer, pipe) = tokio::task::spawn_blocking(open).await.unwrap().unwrap();
     let advance = async |seconds| {
@@ -136,7 +137,8 @@ async fn blocked_passphrase_read_is_reported_and_backups_recover() {
     std::fs::remove_file(&pipe).unwrap();
     std::fs::write(&pipe, PASSPHRASE).unwrap();
 
-    // First the step times out, then the retry delay elapses.
+    // Advance the clock twice: until the blocked read of the passphrase times out, and then until
+    // the backup is retried.
     for seconds in [90, 60] {
         advance(seconds).await;
         assert_eq!(get(rig.addr, "/livez").await.status, 200);

@@ -49,7 +49,8 @@ async fn token_can_be_created_rotated_and_validated_on_different_nodes() {
     let follower_a = followers[0];
     let follower_b = followers[1];
 
-    // The second follower may not have the tenant, key or family yet, and must catch up.
+    // Write through the first follower. When the second follower is called, it may not have applied
+    // the tenant, its key or the family yet, and must catch up first.
     follower_a.create_tenant().await;
     let first = follower_b.family(1).await;
     let response =

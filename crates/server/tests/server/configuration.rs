@@ -30,7 +30,8 @@ fn the_default_file_documents_every_key_and_loads_as_the_defaults() {
 
 #[test]
 fn timers_follow_the_timing_preset_unless_overridden() {
-    // The default file has the timers commented out, so changing `timing` in a copy takes effect.
+    // The default configuration file has the individual Raft timers commented out. Otherwise they
+    // would override the preset of an operator who copies the file and changes `timing`.
     let text = Config::default_file();
     for line in ["\n# heartbeat_ms = 80\n", "\n# election_min_ms = 250\n"] {
         assert!(text.contains(line), "{text}");
@@ -38,7 +39,8 @@ fn timers_follow_the_timing_preset_unless_overridden() {
     let regions = text.replace("timing = \"local\"", "timing = \"regions\"");
     assert_eq!(layers_with_file(&regions).load().expect("valid settings").heartbeat_ms, None);
 
-    // The error names the conflicting setting and the origin of the other value.
+    // The error names both conflicting settings, and explains that `election_min_ms` comes from the
+    // `timing` preset.
     let message = load_error(&layers_with_file("timing = \"regions\"\nelection_max_ms = 400"));
     assert!(
         message.contains("election_max_ms is 400: it must be above election_min_ms"),
@@ -218,8 +220,8 @@ fn join_accepts_one_dns_name_for_all_nodes() {
     }
 }
 
-/// A node that already belongs to a cluster may restart at a new address, which `join` need not
-/// list.
+/// A new node must find its own address in the `join` setting. A node that is already a member need
+/// not, so that it can restart at a new address.
 #[test]
 fn join_list_must_include_this_node_only_on_first_start() {
     let dir = tempfile::tempdir().unwrap();

@@ -84,7 +84,8 @@ async fn waiting_connection_gets_the_next_free_slot() {
 
     let excess = "jeton_client_connections_over_limit 2";
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
-    // The two excess connections are the waiting call and the metrics request.
+    // Wait until the metrics show two connections beyond the limit: the connection of the waiting
+    // call, and that of the metrics request itself.
     while !get(addr, "/metrics").await.body.lines().any(|line| line == excess) {
         assert!(tokio::time::Instant::now() < deadline, "the waiting call was never counted");
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -145,7 +145,8 @@ async fn reconnecting_client_resumes_after_its_last_event_id() {
     let alice = source.next_skipping_fresh().await;
     assert_cutoff(&alice, "alice", first);
 
-    // The node periodically sends a `fresh` event with its position. Its id is a cursor, too.
+    // The node periodically sends a `fresh` event with its position. A client can resume from that
+    // event's id, as from any other.
     let fresh = source.next().await;
     assert_eq!(fresh.event, "fresh");
     let position: u64 = fresh.data["position"].as_str().expect("text").parse().expect("a number");

@@ -26,7 +26,8 @@ const VOLATILE_FIELDS: &[(&str, &str)] = &[
     ("extPageToken", "page token"),
 ];
 
-/// The operation whose example also creates the tenant for every other example.
+/// The operation that creates a tenant. Its example also runs before every other example, to create
+/// that example's tenant.
 const CREATE_TENANT: &str = "TenantService.CreateTenant";
 
 fn root() -> PathBuf {
@@ -64,7 +65,8 @@ fn generated_pages_are_up_to_date() {
     }
 }
 
-/// Every documented reply appears in a transcript, and every reply in a transcript is documented.
+/// Checks that the replies in the API reference are exactly the replies that occur in the state
+/// machine's transcript tests.
 #[test]
 fn transcripts_show_every_reply_of_every_operation() {
     let path = root().join("crates/core/tests/shown.txt");
@@ -277,8 +279,8 @@ fn normalize(value: &mut Value, volatile: &[String]) {
                 let is_empty = inner.as_str() == Some("") || inner.is_null();
                 if placeholder.is_empty() || !is_scalar || is_empty {
                     normalize(inner, volatile);
-                    // Each earlier example has created a tenant. Merge the entries that are now
-                    // identical.
+                    // The list of tenants has one entry for each example that has run so far. After
+                    // normalization those entries are identical, so keep only one.
                     if let ("tenants", Value::Array(all)) = (name.as_str(), inner) {
                         all.dedup();
                     }

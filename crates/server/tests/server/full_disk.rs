@@ -129,7 +129,7 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
         sleep(std::time::Duration::from_millis(50)).await;
     }
 
-    // Reads on that member return the latest data.
+    // Reads on the member with the full disk return the latest data.
     let tenant = admin::GetTenantRequest { tenant: TENANT.to_owned() };
     let mut tenants = TenantServiceClient::new(rigs[full_index].channel.clone());
     tenants.get_tenant(with_key(&server_key, tenant.clone())).await.expect("the tenant's settings");
@@ -159,7 +159,8 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
         false
     );
 
-    // The member with the full disk rejects a removed identity immediately.
+    // Once an identity is removed, even the member with the full disk must reject its API key
+    // immediately.
     let removal = admin::RemoveIdentityRequest { name: "server".to_owned(), version };
     access_client(&rigs[healthy_index])
         .remove_identity(with_key(&operator_key, removal))

@@ -92,7 +92,7 @@ async fn logout_is_idempotent_and_succeeds_without_sessions() {
         );
     }
 
-    // An unknown tenant, unlike an unknown user, gets 404.
+    // A request for an unknown tenant gets 404, whereas a request for an unknown user succeeds.
     let role = admin::Grant { role: admin::Role::AuthServer.into(), tenant: String::new() };
     let key = format!("Bearer {}", create_api_identity(&rig, "web", 1, vec![role]).await.reveal());
     let misspelt = GLOBAL_REVOCATION_PATH.replace("acme", "acne");
@@ -123,7 +123,8 @@ async fn single_provider_needs_no_setting_and_logs_out_only_its_own_users() {
     assert_eq!(log_out(&rig, OPS_AUTH, subject_identifier(ISSUER)).await, 204);
     rig.stop().await;
 
-    // Without the Okta clients, the client `ops` is the tenant's only provider.
+    // Start a node without the Okta clients. The client `ops` is then the only identity provider
+    // that can log out the tenant's users.
     let rig = start(|_| {}).await;
     assert_eq!(
         log_out(&rig, OPS_AUTH, subject_identifier(OKTA)).await,
@@ -139,7 +140,8 @@ async fn subject_issuers_selects_between_two_providers() {
     let files = [&okta, &other].map(|signer| write_jwks(&[signer], None));
     let trusted = SubjectIssuer { tenant: "acme".to_owned(), issuer: OKTA.to_owned() };
 
-    // Without the setting, both providers are refused. With it, only Okta's user is logged out.
+    // Without `subject_issuers`, the logout requests of both identity providers are refused. If
+    // that setting names Okta, only Okta's request logs the user out.
     for (setting, statuses) in [(Vec::new(), [403, 403]), (vec![trusted], [404, 204])] {
         let rig = start(|config| {
             config.gateway_clients.push(signing_client("okta", &files[0].0[0].file));

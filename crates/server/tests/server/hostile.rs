@@ -73,8 +73,9 @@ async fn node_survives_corrupted_requests() {
             // The node may close the connection before the whole request is written.
             let _ = stream.write_all(&bytes).await;
             let mut response = Vec::new();
-            // Wait briefly before closing, since an early close may suppress the response. The
-            // close is needed for requests that are truncated or have lost `Connection: close`.
+            // Wait briefly for a response, because closing the connection too early may suppress
+            // it. The test must then close its side, or the node would keep waiting after a request
+            // that is truncated or has lost its `Connection: close` header.
             let _ = timeout(RESPONSE_TIMEOUT, stream.read_buf(&mut response)).await;
             let _ = stream.shutdown().await;
             let _ = stream.read_to_end(&mut response).await;

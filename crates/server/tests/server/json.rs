@@ -63,7 +63,7 @@ async fn refusals_return_200_and_failures_return_problem_details() {
     assert_eq!(unknown.status, 200, "{unknown:?}");
     assert_eq!(unknown.json()["refusal"]["code"], "CODE_NOT_FOUND");
 
-    // A violation names the field in the spelling that the request used.
+    // The validation error spells the field's name as the request did, here in camel case.
     let short = json!({ "tenant": TENANT, "familyId": "AQE=" });
     let short = call(rig.addr, GET_FAMILY, &short).await;
     assert_problem(&short, 400, "INVALID_REQUEST", "exactly 16");

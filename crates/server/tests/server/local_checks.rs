@@ -59,8 +59,8 @@ async fn only_active_logins_far_from_expiry_are_checked_locally() {
     wait_until_local(&rig, || call(CHECK_ACCESS, json!({ "tokens": [alice, alice] }))).await;
     wait_until_local(&rig, || call(GET_SESSION, json!({ "session": "alice" }))).await;
 
-    // Checks are not local if a login is about to expire or revoked, if a linearizable read is
-    // requested, or if a token has no claims.
+    // The node must not rely on its local state alone if a login is revoked or about to expire, if
+    // the caller requests a linearizable read, or if a token has no claims.
     call("/v1/SessionService/CreateSession", session("brief", 1_900)).await;
     let family = "BwcHBwcHBwcHBwcHBwcHBw==";
     let brief = json!({

@@ -111,7 +111,7 @@ async fn waiters_acquire_the_lock_in_order() {
     let third = expect_grant(third.await.expect("no panic").expect("a response"));
     assert!(third.fence > second.fence);
 
-    // A retry gets the same grant, and does not join the queue.
+    // A retry of the successful `Acquire` gets the same lease again, and does not join the queue.
     let retried = expect_grant(acquire(&rig, 3, 15_000).await.expect("a response"));
     assert_eq!(retried, third);
     assert_eq!(get_lock(&rig).await.waiters, 0);
@@ -172,7 +172,8 @@ async fn grant_to_a_disconnected_waiter_passes_to_the_next_waiter() {
 
     disconnected.abort();
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
-    // The lease lasts an hour, so this handover can't be caused by its expiry.
+    // The next waiter gets the lock. The previous lease can't simply have expired, because it lasts
+    // an hour.
     let next = expect_grant(next.await.expect("no panic").expect("a response"));
     assert!(next.fence > first.fence);
     assert_eq!(get_lock(&rig).await.held.expect("it is held").holder, "holder 3");
@@ -261,7 +262,8 @@ async fn published_result_reaches_all_waiters() {
     let mut pipeline = Pipeline::open(&rig).await;
     let awaits =
         (1..=100).map(|tag| operation(tag, OperationRequest::Await(await_request(0, 15_000))));
-    // The response to a later operation proves that the earlier ones are waiting.
+    // Send a write after the `Await` operations. Its response proves that the node has received
+    // them, and that they are waiting.
     pipeline.send(awaits.chain([create_family_operation(200)]).collect()).await;
     pipeline.responses(1).await;
 

@@ -66,7 +66,7 @@ pub async fn start() -> Rig {
     rig
 }
 
-/// Formats the holder's token as text.
+/// Returns the refresh token in `holder` as text.
 fn token_text(holder: &TokenHolder) -> String {
     let mut secret = [holder.family; 32];
     secret[31] = holder.secret;
@@ -128,7 +128,7 @@ async fn a_client_revokes_its_own_token_and_a_retry_succeeds() {
     let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
     let head = first.next(&expect_rotated(response.into_inner()));
 
-    // A spent token also revokes its family, and the type hint is ignored.
+    // Revoking a spent token revokes its whole family. The incorrect `token_type_hint` is ignored.
     let form = format!("token={}&token_type_hint=access_token", token_text(&first));
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     let response = rig.tokens().rotate(with_deadline(head.rotate(11))).await.expect("a response");
@@ -249,7 +249,7 @@ async fn revoking_a_quoted_or_padded_token_is_an_error() {
                 assert_oauth_error(&response, 400, "invalid_request");
                 assert!(response.body.contains("nothing was revoked"), "{response:?}");
             }
-            // Resource servers get `active: false`, as for any other text.
+            // Introspection reports the malformed token as inactive, like any unknown token.
             assert_token_inactive(
                 &post(&rig, INTROSPECT, API_AUTH, &format!("token={pasted}")).await,
             );
@@ -288,7 +288,8 @@ async fn introspection_returns_claims_only_for_active_tokens() {
     assert!(members["iat"].as_u64() <= members["exp"].as_u64());
     assert!(members["jeton_position"].as_str().is_some_and(|text| text.parse::<u64>().is_ok()));
 
-    // The result depends on the client's permissions.
+    // The token is active for its own client, and inactive for another client. A client without
+    // permission to introspect gets an error.
     assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
     assert_token_inactive(&post(&rig, INTROSPECT, APP_AUTH, &form).await);
     assert_oauth_error(&post(&rig, INTROSPECT, OPS_AUTH, &form).await, 400, "unauthorized_client");

@@ -30,10 +30,11 @@ async fn token_from_a_previous_cluster_is_denied() -> Result<(), Error> {
         (Claims { family: Some(FamilyId([9; 16])), ..old }, false),
         (Claims { issued_at: Some(UnixMs(now_ms - 3_000)), ..old }, true),
         (Claims { issued_at: None, ..old }, true),
-        // A token without a position was issued before its server adopted Jeton, and is accepted.
+        // A token without a position claim is accepted. It is assumed to date from before its
+        // authorization server used Jeton.
         (Claims { position: None, ..old }, true),
-        // A known family id doesn't prove that this cluster issued the token, because an import
-        // gives a family the same id in every cluster.
+        // The token is denied even though this cluster knows its family. Another cluster may have
+        // issued the token, because an imported family gets the same id in every cluster.
         (Claims { family: Some(issued.family), ..old }, false),
     ] {
         for tokens in [&[claims][..], &[claims, claims]] {

@@ -72,7 +72,8 @@ async fn every_documented_path_is_served() {
                 401 => ["invalid_client", "UNAUTHENTICATED"]
                     .iter()
                     .any(|code| response.body.contains(code)),
-                // Some operations can't succeed on a single node, but their path must exist.
+                // Some operations can't succeed on a single node. Accept their errors, except for
+                // the error for an unknown path.
                 404 | 409 | 503 => !response.body.contains("/openapi.json lists all paths"),
                 _ => false,
             };

@@ -9,8 +9,8 @@ use tonic::{Code, Status};
 
 use crate::rig::{Rig, TENANT, config, create_family_request, with_deadline, with_grpc_timeout};
 
-/// The number of families in the test. The sweep reads one row per log entry here, so this many
-/// families keep the predicates active for a while.
+/// The number of families in the test. The sweep is configured to read only one row per log entry,
+/// so it takes a while to check them all. The predicates stay active during that time.
 const FAMILY_COUNT: u32 = 800;
 /// Maximum number of active predicates in a tenant.
 const ACTIVE_PREDICATES_MAX: u32 = 64;
@@ -60,7 +60,7 @@ async fn revocation_waits_for_a_free_predicate_slot_until_its_deadline() {
     rig.create_tenant().await;
     create_families(&rig).await;
 
-    // Use up all predicate slots.
+    // Create as many active predicates as the tenant's limit allows.
     let revoke = async |revocation| rig.revocations().revoke_where(revocation).await;
     let first = join_all(
         (0..ACTIVE_PREDICATES_MAX).map(|number| revoke(with_deadline(subnet_revocation(number)))),
@@ -68,8 +68,8 @@ async fn revocation_waits_for_a_free_predicate_slot_until_its_deadline() {
     .await;
     first.into_iter().collect::<Result<Vec<_>, Status>>().expect("within the limit");
 
-    // This deadline passes before the node would try again to get a slot, so the node refuses the
-    // request. On a busy machine, the call may time out before the refusal arrives.
+    // This deadline is too short to wait until another predicate has finished, so the node refuses
+    // the request. On a busy machine, the call may time out before the refusal arrives.
     let status = revoke(with_grpc_timeout(subnet_revocation(ACTIVE_PREDICATES_MAX), "340m"))
         .await
         .expect_err("no predicate slot is free");

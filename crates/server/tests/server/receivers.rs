@@ -67,7 +67,8 @@ fn is_readable_by_sgnl(subject: &Value) -> bool {
 /// events as that library does.
 #[tokio::test(flavor = "multi_thread")]
 async fn sgnl_receiver_can_poll_a_large_backlog() {
-    // The library accepts only a map of string maps.
+    // SGNL's library can parse a poll response only if all its members are objects with string
+    // values.
     type PollResponse = HashMap<String, BTreeMap<String, String>>;
     let rig = start().await;
     let stream_config = json!({
@@ -113,7 +114,8 @@ async fn sgnl_receiver_can_poll_a_large_backlog() {
     assert_eq!(carol["events"][SESSION_REVOKED]["subject"]["user"], carol["sub_id"]);
     assert_eq!(poll(json!(both.keys().collect::<Vec<_>>())).await.len(), 0);
 
-    // Build a backlog of 120 events. Excepting one session causes an event for each of the others.
+    // Build a backlog of 120 events. A revocation that exempts one of a user's sessions causes a
+    // separate event for each revoked session.
     for user in ["alice", "bob"] {
         for number in 0..61 {
             let session = format!("{user}{number}");
@@ -145,8 +147,8 @@ async fn events_contain_the_fields_that_apple_and_okta_require() {
     })
     .await;
 
-    // Apple uses the delivery method of an older draft, and sets its own audience. It repeats both
-    // when it updates the stream.
+    // Apple's receiver uses the delivery method of an older draft, and chooses its own audience. It
+    // sends both values again when it updates the stream.
     let method = "https://schemas.openid.net/secevent/risc/delivery-method/push";
     let stream_config = json!({
         "aud": ["https://federation.apple.example"], "format": "iss_sub",
@@ -423,8 +425,9 @@ async fn assertions_that_may_predate_a_restore_are_refused() {
     let rig = Rig::start_with(dir, config).await;
 
     let alice = json!({ "sub_id": { "format": "opaque", "id": "alice" } });
-    // Assertions dated up to a minute after the restore are refused, to allow for clock skew. Date
-    // the valid one just after that minute, so that the test needn't wait.
+    // To allow for clock skew, the node refuses client assertions whose `iat` is up to a minute
+    // after the restore. Give the valid assertion an `iat` just after that minute, so that the test
+    // needn't wait.
     let valid_issued_s = restored_s + 60.01;
     for (jti, issued_s, not_before_s, status) in [
         ("old", restored_s + 59.0, None, 401),

@@ -247,8 +247,8 @@ async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
     other.assert_replies(&[("SET code a", "OK")]).await;
     client.assert_replies(&aborted_transaction).await;
 
-    // The key is absent at both `WATCH` and `EXEC`. The transaction still aborts, because the
-    // client has read a value in between.
+    // The watched key is created and removed again between `WATCH` and `EXEC`. The transaction must
+    // still abort, because the client has read the key's value in between.
     for read in [&["GET", "code"][..], &["EVAL", "return redis.call('GET', KEYS[1])", "1", "code"]]
     {
         other.assert_replies(&[("DEL code", "1")]).await;
@@ -334,7 +334,8 @@ async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
     rig.stop().await;
 }
 
-/// A sliding-window rate limiter that uses `TIME` as the request id, as many libraries do.
+/// A sliding-window rate limiter. Like many libraries, it uses the result of `TIME` as the unique
+/// id of each counted request.
 const SLIDING_WINDOW_SCRIPT: &str = "local t = redis.call('TIME') \
                      if redis.call('ZCARD', KEYS[1]) >= 10 then return 0 end \
                      redis.call('ZADD', KEYS[1], t[1], t[1] .. '.' .. t[2]) return 1";
@@ -358,8 +359,8 @@ async fn time_is_unique_across_concurrent_rate_limiter_scripts() {
     rig.stop().await;
 }
 
-/// Tries to acquire a lock. It calls a write command even if the lock is taken, but then changes
-/// nothing.
+/// A script that tries to acquire a lock. If the lock is taken, the script still calls a write
+/// command (`MSETNX`), but changes nothing.
 const LOCK_SCRIPT: &str = "if redis.call('MSETNX', KEYS[1], ARGV[1]) == 0 then return false end \
                     redis.call('PEXPIRE', KEYS[1], 60000) return redis.status_reply('OK')";
 
@@ -381,7 +382,8 @@ async fn scripts_that_change_nothing_write_no_entry() {
     while redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "you"]).await != "OK" {}
     redis.assert_replies(&[("GET lock", "you")]).await;
 
-    // `FLUSHDB` names no key, but its transaction must still count as a change.
+    // `FLUSHDB` has no key argument, but the node must still detect that this transaction changes
+    // data.
     redis.assert_replies(&[("MULTI", "OK"), ("FLUSHDB", "QUEUED")]).await;
     assert_eq!(redis.execute(&["EVAL", "return 1", "1", "lock"]).await, "QUEUED");
     redis.assert_replies(&[("EXEC", "[OK 1]"), ("GET lock", "nil")]).await;
@@ -466,7 +468,8 @@ async fn with_access_control_the_password_is_an_api_key() {
     assert!(other.starts_with("-NOPERM"), "{other}");
     redis.assert_replies(&[("GET a", "-NOAUTH")]).await;
 
-    // The key belongs to one tenant, so clients needn't name it.
+    // The API key belongs to only one tenant, so clients needn't name the tenant when they
+    // authenticate.
     for args in
         [&["AUTH", authorized][..], &["AUTH", TENANT, authorized], &["AUTH", "default", authorized]]
     {

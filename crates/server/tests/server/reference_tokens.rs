@@ -104,7 +104,7 @@ async fn reference_token_is_revoked_by_its_own_client_or_with_its_subject() {
     assert_oauth_error(&post(&rig, REVOKE, APP_AUTH, &first_form).await, 400, "invalid_grant");
     assert_eq!(post(&rig, INTROSPECT, API_AUTH, &first_form).await.json()["active"], true);
 
-    // The token's own client can, and a repeated revocation succeeds, too.
+    // The token's own client can revoke it, and repeating the revocation succeeds, too.
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first_form).await);
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &first_form).await);
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &first_form).await);
@@ -192,7 +192,8 @@ async fn resource_server_sees_only_access_tokens_for_its_audience() {
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &form).await);
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
 
-    // Introspection can't show the revocation, so read the token's record.
+    // Introspection reported this token as inactive even before the revocation. So read the token's
+    // record to check that the revocation took effect.
     let mut records = RecordServiceClient::new(rig.channel.clone());
     let request = v1::GetRecordRequest {
         tenant: TENANT.to_owned(),
@@ -223,8 +224,8 @@ async fn record_without_valid_claims_is_an_inactive_token() {
         assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &format!("token={text}")).await);
     }
 
-    // The `ops` client may not introspect, so the node searches only the refresh tokens for it. Its
-    // revocation request therefore leaves the reference token active.
+    // The node looks up reference tokens only for clients that may introspect, which `ops` may not.
+    // So a revocation request by `ops` doesn't find the reference token, and leaves it active.
     store_access_token(&rig, 40, FIRST_TOKEN, alice_claims().to_string().as_bytes()).await;
     assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &format!("token={FIRST_TOKEN}")).await);
     let form = format!("token={FIRST_TOKEN}");

@@ -238,13 +238,13 @@ pub struct TokenHolder {
 }
 
 impl TokenHolder {
-    /// Returns the holder for the first token of a family that has not been created yet.
+    /// Returns the client-side state of a family's first token, before the family is created.
     pub fn first(family: u8) -> Self {
         let token = v1::PresentedToken { family_id: id(family), ..v1::PresentedToken::default() };
         Self { family, secret: 0, token }
     }
 
-    /// Completes this holder's token with the key id, generation and MAC that the server issued.
+    /// Completes the token with the key id, generation and MAC from the server's response.
     pub fn with_issued(mut self, issued: &v1::IssuedToken) -> Self {
         self.token.kid = issued.kid;
         self.token.generation = issued.generation;
@@ -253,12 +253,13 @@ impl TokenHolder {
         self
     }
 
-    /// Returns the holder of the successor token.
+    /// Returns the client-side state of the successor token, which the server has issued as
+    /// `issued`.
     pub fn next(&self, issued: &v1::IssuedToken) -> Self {
         self.next_with_secret(issued, self.secret + 1)
     }
 
-    /// Returns the holder of a successor token with the given secret.
+    /// Returns the client-side state of a successor token, whose secret is derived from `secret`.
     pub fn next_with_secret(&self, issued: &v1::IssuedToken, secret: u8) -> Self {
         Self { secret, ..self.clone() }.with_issued(issued)
     }
@@ -303,7 +304,8 @@ fn digest(family: u8, secret: u8) -> Bytes {
     Bytes::copy_from_slice(&Secret::new(bytes).digest().0)
 }
 
-/// Builds a request that creates the holder's family, with request id `number`.
+/// Builds a request that creates a family whose first token is `holder`. The request id is derived
+/// from `number`.
 pub fn create(number: u8, holder: &TokenHolder) -> v1::CreateFamilyRequest {
     v1::CreateFamilyRequest {
         tenant: TENANT.to_owned(),

@@ -37,8 +37,8 @@ pub async fn start_in(dir: TempDir, config: Config) -> Rig {
 
     let request = json!({ "tenant": "acme", "url": ISSUER, "endpoints": "https://jeton.example" });
     let deadline = Instant::now() + TEST_TIMEOUT;
-    // Retry, because issuers require a level that the cluster reaches only shortly after the node
-    // starts serving.
+    // Retry until `SetIssuer` succeeds. It needs a feature level that a new cluster reaches a
+    // moment after it has started to serve.
     while call(rig.addr, "/admin/v1/SignalService/SetIssuer", &request).await.status != 200 {
         assert!(Instant::now() < deadline, "timed out setting the issuer");
         sleep(Duration::from_millis(20)).await;
@@ -346,8 +346,9 @@ async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
         sleep(Duration::from_millis(20)).await;
     }
 
-    // Check the first three receivers. Only the events that a receiver refuses may take longer than
-    // a second: none, the five of `user7`, and `s50`.
+    // The first three receivers must accept every event within a second, except for the events that
+    // they refuse. The first receiver refuses no event, the second refuses the five events of
+    // `user7`, and the third refuses the event for `s50`.
     sleep(Duration::from_secs(1)).await;
     for ((name, _, calls), expected_late_count) in receivers.iter().zip([0, 5, 1]) {
         let calls = calls.lock().expect("not poisoned").clone();
@@ -503,7 +504,8 @@ async fn events_and_status_lists_are_signed_with_the_active_key() {
             send_json(&rig, "POST", &format!("/t/acme/ssf/poll/{id}"), &json!({})).await.json();
         let sets = poll["sets"].as_object().expect("events");
         let event = sets.values().next_back().and_then(Value::as_str).expect("an event");
-        // Wait out the minimum interval between rebuilds of the status list.
+        // Wait until the node may rebuild the status list, which it does only at a minimum
+        // interval.
         sleep(Duration::from_millis(100)).await;
         let list = get(rig.addr, "/t/acme/status-lists/0").await.body;
         [event, &list]
@@ -699,7 +701,8 @@ async fn failed_logout_is_retried_after_later_logouts() {
     let expected = [("400", "one"), ("200", "two"), ("200", "one")];
     assert_eq!(attempts, expected.map(|(status, sid)| (status.to_owned(), sid.to_owned())));
 
-    // Clients reject a `jti` that they have seen, so the retry needs a new one.
+    // OAuth clients reject a logout token whose `jti` they have seen before, so the retry must have
+    // a new `jti`.
     let claims_at = |nth: usize| {
         let (_, token) = calls[nth].rsplit_once('=').expect("a form");
         claims(token)
@@ -857,7 +860,8 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
         assert_eq!(paused[field], created[field], "{field} must not change");
     }
 
-    // An authorization header ("Bearer one") is valid for a push stream, but not for a logout URL.
+    // An `Authorization` header (here "Bearer one" in base64) can be configured for a push stream,
+    // but not for a back-channel logout URL.
     let mut request = build_request(json!({}));
     request["authorization"] = "QmVhcmVyIG9uZQ==".into();
     call_ok(&rig, path, request.clone()).await;
@@ -866,7 +870,8 @@ async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
     let response = call(rig.addr, path, &request).await;
     assert!(response.status == 400 && response.body.contains("only for streams"), "{response:?}");
 
-    // The filter `all` is reported as an empty list. The stream stays paused, so it falls behind.
+    // Set the event filter to `all`, which the node reports as an empty list. The stream stays
+    // paused, so it must report a backlog for the event that this logout causes.
     sign_in_and_out(&rig, "one").await;
     let unfiltered_stream =
         call_ok(&rig, path, build_request(json!({ "events": ["all"] }))).await["stream"].clone();
@@ -1089,7 +1094,8 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
     let empty_claims = json!({ "tenant": "acme", "claims": {} });
     assert_eq!(call(rig.addr, path, &empty_claims).await.status, 400, "claims are required");
 
-    // The list's `ttl` (40 s) and the HTTP cache time (20 s) add up to one minute.
+    // A status list may be cached for one minute in total: 20 s in an HTTP cache, plus the 40 s of
+    // its `ttl` claim.
     let list_path = "/t/acme/status-lists/0";
     let list_response = get(rig.addr, list_path).await;
     assert_eq!(list_response.header("content-type"), Some("application/statuslist+jwt"));
@@ -1114,7 +1120,8 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
     };
     assert_eq!(revocation_bits(&before), [false, false]);
 
-    // The gzip form is sent in full, even with the ETag of the uncompressed form.
+    // A request for the gzip-compressed list gets the full body, even if it carries the ETag of the
+    // uncompressed list.
     let etag = list_response.header("etag").expect("a tag").to_owned();
     let gzip_headers = [("Accept-Encoding", "br, gzip;q=0.5"), ("If-None-Match", etag.as_str())];
     let gzip_response_head = web::head(rig.addr, "GET", list_path, &gzip_headers).await;

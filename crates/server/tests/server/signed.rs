@@ -208,7 +208,8 @@ async fn revoking_a_jwt_stored_as_a_reference_token_succeeds_despite_its_claims(
         .await;
     let form = format!("token={token}");
 
-    // `web` revokes the record. Afterwards only the JWT's claims count, so `web` is refused.
+    // The first request of `web` revokes the stored record. Its second request is refused: without
+    // the record, the node uses the JWT's claims, which name another client.
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     assert!(is_active(&rig, "7f3a", "app").await, "the jti of `app` is not denied");
     assert_oauth_error(&post(&rig, REVOKE, WEB_AUTH, &form).await, 400, "invalid_grant");
@@ -264,7 +265,8 @@ async fn signed_token_is_active_only_while_valid_and_not_revoked() {
         assert_eq!(introspect(API_AUTH, claims.clone()).await.json()["active"], true, "{claims}");
     }
 
-    // An `iat` in the future is accepted only together with `jpos`.
+    // A token whose `iat` is in the future is inactive, unless it also has a position claim
+    // (`jpos`).
     assert_token_inactive(&introspect(API_AUTH, json!({ "iat": now + 300 })).await);
 
     // This token was issued before the cluster was created.

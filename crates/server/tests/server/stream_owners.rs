@@ -54,8 +54,9 @@ impl Fixture {
         set.await["stream"].take()
     }
 
-    /// Creates the identity `name` (`version` 0) or replaces its roles. An existing `siem` keeps
-    /// its API key. Returns the streams that the identity no longer owns as a result.
+    /// Sets the roles of the identity `name`, and creates the identity if `version` is 0. The
+    /// test's receiver, `siem`, keeps its API key. Returns the streams that the identity no longer
+    /// owns after the change.
     async fn set_roles(&self, name: &str, version: u64, roles: &[&str]) -> Value {
         let grants: Vec<_> = roles.iter().map(|role| json!({ "role": role })).collect();
         let keys = if name == "siem" && version > 0 { json!([{ "number": 1 }]) } else { json!([]) };
@@ -94,7 +95,8 @@ fn push_delivery(url: &str) -> Value {
     json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url })
 }
 
-/// Builds the entry with which a response reports that the stream `id` has lost its owner.
+/// Builds the JSON object that the node returns for the stream `id` when the stream has lost its
+/// owner.
 fn released_stream(id: &str, disabled: bool) -> Value {
     json!({ "tenant": "acme", "id": id, "disabled": disabled })
 }
@@ -157,7 +159,7 @@ async fn identity_without_its_role_can_poll_only_operator_created_streams() {
     fixture.set_stream(json!({ "id": "given", "poll": true, "owner": "siem" })).await;
     fixture.log_out("alice").await;
 
-    // Another role that permits streams changes nothing.
+    // `siem` keeps its streams if its role is replaced by another role that also permits streams.
     assert_eq!(fixture.set_roles("siem", 1, &["ROLE_AUTH_SERVER"]).await, json!([]));
     assert_eq!(fixture.poll(&id).await, 1);
 

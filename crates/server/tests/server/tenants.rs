@@ -46,7 +46,8 @@ async fn retried_change_is_applied_once_despite_intervening_changes() {
     set_tenant(&rig, 2, None, burst_settings(3)).await.expect("a later change");
     set_tenant(&rig, 3, None, grace_settings(7_000)).await.expect("a later change");
 
-    // If the retry were applied again, it would undo the last change.
+    // Retry the first request. It must not be applied again, because that would overwrite the
+    // settings that were changed since.
     let retried = set_tenant(&rig, 1, None, grace_settings(1_000)).await.expect("the same request");
     assert_eq!(
         version_and_settings(&retried),
@@ -59,7 +60,8 @@ async fn retried_change_is_applied_once_despite_intervening_changes() {
         set_tenant(&rig, 1, None, grace_settings(2_000)).await.expect_err("another request");
     assert_eq!(Failure::from(&status).reason, "NAME_REUSED");
 
-    // A conditional change needs the current version, 4. Its retry succeeds with the old version.
+    // A conditional change must specify the current version, which is 4. A retry of that change
+    // succeeds, too, although the version is 5 by then.
     let mismatch =
         set_tenant(&rig, 4, Some(3), burst_settings(5)).await.expect_err("a stale version");
     assert_eq!(mismatch.code(), Code::Aborted);

@@ -25,8 +25,9 @@ async fn rotate(addr: SocketAddr, token: &Value) -> Value {
     call_ok(addr, "/v1/TokenService/Rotate", request).await
 }
 
-/// A node derives a minted family's id from the request id and the tenant's key. If it still used
-/// the key of a deleted tenant of the same name, it would respond differently from the other nodes.
+/// When a node generates a token itself, it derives the family id from the request id and the
+/// tenant's key. After a tenant is deleted and created again, the node must use the new key. With
+/// the old key, it would derive a different id than the other nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_with_a_reused_name_derives_families_from_its_own_key() {
     let rig = Rig::start().await;

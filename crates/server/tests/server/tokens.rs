@@ -58,7 +58,8 @@ async fn retry_and_concurrent_refresh_get_the_identical_successor() {
     let winner = rotate(&rig, first.rotate(10)).await;
     let token = expect_rotated(winner.clone());
 
-    // A sibling is a different request that presents the same token and proposes its own successor.
+    // Present the spent token in two ways: in a retry of the same request, and in a "sibling", a
+    // different request that proposes its own successor.
     for (case, request) in [("retry", first.rotate(10)), ("sibling", first.rotate_to(11, 99))] {
         let response = rotate(&rig, request).await;
         let Some(v1::rotate_response::Outcome::Replayed(replayed)) = response.outcome else {
@@ -69,7 +70,8 @@ async fn retry_and_concurrent_refresh_get_the_identical_successor() {
         assert_eq!(response.position, winner.position, "{case}");
     }
 
-    // The MAC that all three requests received is valid for the first rotation's successor.
+    // The rotation and both replays have returned the same MAC. Check that it is valid for the
+    // successor that the rotation proposed.
     assert!(validate(&rig, &first.next(&token)).await.is_ok());
     rig.stop().await;
 }

@@ -46,7 +46,8 @@ fn expect_done(response: v1::TransactResponse) -> Vec<Answer> {
     }
 }
 
-/// Builds a rotation for a transaction, which supplies the tenant and the request id itself.
+/// Builds a rotation step for a transaction. The step has no tenant or request id, because those
+/// are set on the transaction.
 fn rotate(holder: &TokenHolder) -> Operation {
     let request = v1::RotateRequest { tenant: String::new(), request: None, ..holder.rotate(0) };
     Operation::Rotate(request)
@@ -98,7 +99,8 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
     );
     let first_response = transact(&rig, request.clone()).await.expect("a response");
 
-    // Collect the issued tokens. The second holder is only a placeholder for `PutRecord`.
+    // Collect the issued tokens by pairing each step's result with its token. The second step is a
+    // `PutRecord`, which issues no token, so its entry is a placeholder.
     let mut holders = Vec::new();
     for (result, holder) in expect_done(first_response.clone()).into_iter().zip([
         &second_family,
@@ -141,7 +143,8 @@ async fn forged_token_refuses_the_transaction_without_a_log_entry() {
     let mut other_key = holder.clone();
     other_key.token.kid = 77;
 
-    // A forged token refuses the transaction even in the branch that would not run.
+    // A transaction with a forged token is refused, even if the token is in the branch that would
+    // not run.
     for (number, forgery) in [(10, forged), (11, other_key)] {
         let mut forged_in_otherwise = transact_request(number, vec![put(1, b"yes")]);
         forged_in_otherwise.otherwise = operations(vec![rotate(&forgery)]);

@@ -272,7 +272,8 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
 
     // Every endpoint responds with 401 to a missing or invalid token.
     for (method, path, body) in stream_requests(id).into_iter().chain(create_and_poll_requests) {
-        // The challenge for a caller without a token has no error code, so check only the status.
+        // Without a token, the `WWW-Authenticate` header has no error code, so check only the HTTP
+        // status.
         let anonymous = send_authorized(&node.rig, "", method, &path, &body).await;
         assert_eq!(challenge(&anonymous).0, 401, "{method} {path}: {anonymous:?}");
         for token in ["Bearer invalid", "Bearer e30.e30.e30"] {
@@ -375,7 +376,8 @@ async fn verification_event_is_delivered_by_polling() {
         let events = node.poll(&stream, json!({})).await;
         assert_eq!(events.len(), retained, "{status}");
 
-        // In both cases, the enabled stream delivers new events.
+        // Whether the stream was paused or disabled, it delivers new events once it is enabled
+        // again.
         verify("again").await;
         let events = node.poll(&stream, json!({})).await;
         assert!(
@@ -480,7 +482,8 @@ async fn events_conform_to_the_caep_interoperability_profile() {
         node.call_as_server(&service(&format!("RevocationService/{method}")), request).await;
     }
 
-    // Send the events that only the authorization server can know of.
+    // Have the authorization server submit the events that the node can't derive from its own
+    // revocations.
     let status =
         |now: &str, before: &str| json!({ "current_status": now, "previous_status": before });
     let mut compliance_change = status("not-compliant", "compliant");

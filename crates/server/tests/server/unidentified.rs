@@ -120,7 +120,8 @@ async fn authenticated_callers_evict_unauthenticated_connections_of_every_protoc
         read_until(&mut connect_and_send(rig.addr, &auth_command(&key)).await, b"+OK").await;
         assert_eq!(get(rig.addr, "/openapi.json").await.status, 200, "public paths are served");
 
-        // The oldest unauthenticated connection was evicted.
+        // The node has closed the oldest unauthenticated connection to make space for newer
+        // connections.
         assert!(is_closed(&mut unauthenticated[0]).await, "{label}");
     }
     rig.stop().await;
@@ -156,7 +157,7 @@ async fn authenticated_caller_is_served_during_a_connection_flood() {
 async fn authenticated_connections_cannot_exceed_the_connection_limit() {
     let (rig, key) = start_with_access_control(|config| config.connections_max = 2).await;
 
-    // The rig's own connection takes one of the two slots.
+    // The node allows two connections, and the test's own gRPC channel is already one of them.
     let mut anonymous = connect_and_send(rig.addr, b"").await;
     let mut authenticated = connect_and_send(rig.addr, b"").await;
     assert_pong(&mut anonymous).await;
@@ -164,7 +165,7 @@ async fn authenticated_connections_cannot_exceed_the_connection_limit() {
     read_until(&mut authenticated, b"+OK").await;
     assert!(is_closed(&mut anonymous).await, "the anonymous connection is evicted");
 
-    // Both slots are authenticated now, so further callers are refused.
+    // Authenticated callers now hold both allowed connections, so further callers are refused.
     read_until(
         &mut connect_and_send(rig.addr, &auth_command(&key)).await,
         b"-ERR max number of clients",
@@ -221,7 +222,7 @@ async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
         unauthenticated.push(connect_and_send(rig.addr, prefix).await);
     }
 
-    // These connections are used again later, or need a special check.
+    // Open more unauthenticated connections, which the test checks individually below.
     let mut pooled = connect_and_send(rig.addr, b"").await;
     let mut http2 = connect_and_send(rig.addr, HTTP2_PREFACE).await;
     let mut reset_connection = connect_and_send(rig.addr, PING).await;
@@ -232,8 +233,10 @@ async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
     // This reply proves that the node has accepted all earlier connections.
     assert_pong(&mut connect_and_send(rig.addr, b"").await).await;
 
-    // Before the deadline, `pooled` authenticates. `RESET` must not extend the deadline. A health
-    // check on an old connection is served, but its response closes the connection.
+    // Before the deadline for authentication:
+    // - `pooled` authenticates.
+    // - Another connection sends `RESET`, which must not extend its deadline.
+    // - A health check on a 30 s old connection succeeds, but gets `Connection: close`.
     let first_step = Duration::from_secs(30);
     advance_time(first_step).await;
     pooled.write_all(&auth_command(&key)).await.expect("sent");
@@ -243,7 +246,8 @@ async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
     late_health_checker.write_all(LIVEZ_REQUEST).await.expect("sent");
     assert!(read_until(&mut late_health_checker, b"ok\n").await.contains("connection: close"));
 
-    // At the deadline, HTTP/2 gets a `GOAWAY`. All unauthenticated connections close soon after.
+    // At the deadline for authentication, the HTTP/2 connection gets a `GOAWAY`. The node closes
+    // all unauthenticated connections soon after.
     advance_time(IDENTIFY_TIMEOUT - first_step).await;
     read_until(&mut http2, GOAWAY).await;
     advance_time(Duration::from_secs(5)).await;
@@ -312,7 +316,8 @@ async fn unauthenticated_buffers_are_limited_but_a_large_request_after_auth_succ
     }
     assert!(is_closed(&mut unauthenticated[0]).await, "the oldest large request is evicted");
 
-    // The same request succeeds after `AUTH`, and the connection with a small buffer is still open.
+    // The same large request succeeds after `AUTH`. The unauthenticated connection that has sent
+    // little data was not evicted.
     let pipelined = [&auth_command(&key), unfinished.as_bytes(), b"\r\n"].concat();
     read_until(&mut connect_and_send(rig.addr, &pipelined).await, b"+OK\r\n+OK").await;
     assert_pong(&mut small).await;

@@ -101,7 +101,7 @@ async fn events_are_pushed_at_once_and_before_a_later_heartbeat_response() {
     let first = revoke_subject(&rig, "alice", 20).await;
     assert_eq!(position(&watcher.next_event().await), first, "pushed without a probe");
 
-    // An event from before a probe arrives before the probe's echo.
+    // An event that happened before a heartbeat request must arrive before the heartbeat response.
     let second = revoke_subject(&rig, "bob", 21).await;
     watcher.send_probe(7).await;
     assert_eq!(position(&watcher.next_event().await), second);
@@ -131,7 +131,8 @@ async fn heartbeat_response_is_marked_incomplete_until_a_predicates_events_are_s
     let revocation = json!({ "tenant": TENANT, "region": "eu" });
     assert_eq!(call(rig.addr, "/v1/RevocationService/RevokeWhere", &revocation).await.status, 200);
 
-    // Probe until an echo is complete. The session's event must have arrived by then.
+    // Send heartbeat requests until a response reports that no events are missing. The session's
+    // revocation event must have arrived by then.
     let mut event_count = 0;
     watcher.send_probe(1).await;
     let echo = loop {
@@ -143,7 +144,8 @@ async fn heartbeat_response_is_marked_incomplete_until_a_predicates_events_are_s
     };
     assert_eq!(event_count, 1);
 
-    // The horizon, where the retained history of events begins, is set and lies in the past.
+    // The heartbeat response reports when the retained event history begins. That time must be
+    // nonzero and in the past.
     assert!((1..echo.at.expect("a position").at_unix_ms).contains(&echo.horizon_unix_ms));
     rig.stop().await;
 }
@@ -299,8 +301,8 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     // Far more events than the buffers between the node and the idle watcher can hold.
     const REVOCATIONS: usize = 6_000;
 
-    // The eager watcher reads while the revocations are written. If it read afterwards, the node
-    // would disconnect it too on a slow machine.
+    // The fast watcher must read while the revocations are being written. Otherwise, on a slow
+    // machine, it would fall behind and be disconnected like the idle watcher.
     let read_all = async {
         let mut positions = Vec::new();
         for _ in 0..REVOCATIONS {
@@ -318,7 +320,8 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     }
     assert_eq!(metric(&rig, "jeton_watchers").await, 1);
 
-    // The idle watcher receives the buffered events in order and without gaps, and then the error.
+    // The watcher that has not been reading now receives its buffered events, in order and without
+    // gaps. They are followed by the error that disconnected it.
     let mut received = Vec::new();
     let mut last_position = cursor;
     let failure = loop {
@@ -373,7 +376,8 @@ async fn one_feed_read_serves_a_thousand_watchers() {
         assert_eq!(event_position(watcher.next_event().await), expected);
     }
 
-    // One feed read serves all watchers. A race with the revocation can add a second read.
+    // The node reads the revocation feed once for all watchers. It may read twice if a read races
+    // with the revocation.
     let feed_reads = metric(&rig, "jeton_feed_reads_total").await - before;
     assert!((1..=2).contains(&feed_reads), "{feed_reads} feed reads");
 

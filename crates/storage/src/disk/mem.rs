@@ -19,12 +19,12 @@ const SECTOR_BYTES: usize = 512;
 /// The data that a simulated crash loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// Nothing: only the process was killed. Unsynced changes are still there and still unsynced,
-    /// so the next crash may lose them.
+    /// No data is lost, as when only the process is killed. Unsynced changes stay unsynced, so a
+    /// later crash may still lose them.
     Nothing,
     /// All unsynced changes.
     Unsynced,
-    /// Some of the unsynced changes, chosen by this seed.
+    /// The crash loses a random subset of the unsynced changes. The value is the random seed.
     Some(u64),
 }
 
@@ -51,7 +51,8 @@ struct State {
     syncs_left: Option<u64>,
     bytes_max: Option<u64>,
     copies_on_write: bool,
-    /// Number of mutating calls left before the disk stops; `None` if it never stops.
+    /// The number of mutating calls that still succeed before all such calls fail; `None` if no
+    /// failure is scheduled.
     calls_left: Option<u64>,
     stopped: bool,
 }
@@ -132,8 +133,8 @@ impl MemDisk {
         self.state.lock().calls_left = Some(calls);
     }
 
-    /// Returns whether the disk fails all mutating calls because the count of
-    /// [`MemDisk::stop_after`] has run out.
+    /// Returns whether the failure that [`MemDisk::stop_after`] scheduled has begun, so that all
+    /// mutating calls fail.
     #[must_use]
     pub fn stopped(&self) -> bool {
         self.state.lock().stopped
@@ -375,9 +376,11 @@ impl State {
         }
     }
 
-    /// Counts a mutating call for [`MemDisk::stop_after`]. Returns `true` if the call may succeed.
-    /// Returns `false` if the disk stops during this call: the caller must then return an error,
-    /// and may apply its change first. Fails if the disk had already stopped.
+    /// Counts one mutating call towards the failure that [`MemDisk::stop_after`] has scheduled.
+    ///
+    /// Returns `true` if the call may succeed. Returns `false` if this is the first call that must
+    /// fail: the caller may still apply its change, but must return an error. Returns an error for
+    /// all later calls.
     fn count_call(&mut self) -> io::Result<bool> {
         if self.stopped {
             return Err(stopped_error());

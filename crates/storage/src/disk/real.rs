@@ -65,8 +65,11 @@ pub struct RealDisk;
 struct RealFile(File);
 
 impl RealFile {
-    /// Wraps `file` and takes a shared lock, so that [`Disk::discard`] doesn't truncate it while it
-    /// is open. Errors are ignored: without lock support, `discard` can't lock the file either.
+    /// Wraps `file` and takes a shared lock, so that [`Disk::discard`] doesn't truncate the file
+    /// while it is open.
+    ///
+    /// A failure to lock is ignored. On a file system without locks, `discard` can't get its own
+    /// lock either, and so doesn't truncate the file.
     fn with_shared_lock(file: File) -> Arc<dyn DiskFile> {
         let _ = file.try_lock_shared();
         Arc::new(Self(file))
@@ -98,9 +101,9 @@ impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let Some(parent) = dir.parent() else { return Ok(()) };
         if dir.is_dir() {
-            // Fsync the parent, because the process that created `dir` may have crashed before
-            // doing so. Ignore a parent that we may not read: it can't be fsynced, and this process
-            // could not have created a directory in it.
+            // Fsync the parent directory, because the process that created `dir` may have crashed
+            // before doing so. Ignore the error if this process may not read the parent. Such a
+            // parent can't be fsynced, and this process could not have created `dir` in it.
             return match self.sync_dir(parent) {
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
                 other => other,
@@ -163,7 +166,8 @@ impl Disk for RealDisk {
     }
 
     fn discard(&self, path: &Path) -> io::Result<()> {
-        // An open handle keeps the unlink from freeing all blocks at once.
+        // Keep the file open while removing it. Otherwise the file system would free all its blocks
+        // at once.
         let file = OpenOptions::new().write(true).open(path);
         self.remove(path)?;
         match (file, path.parent()) {

@@ -14,8 +14,8 @@ use jeton_core::text::hex;
 use super::{KDF_HEADER_BYTES, Passphrase, cipher_error, has_encryption_magic};
 
 const SALT_PREFIX: &[u8] = b"key:";
-/// The scrypt cost of deriving an id. It makes testing a guessed key against the id as slow as
-/// testing it against an encrypted file.
+/// The scrypt cost of deriving a key's id. With this cost, the id gives an attacker no shortcut:
+/// checking a guessed key against the id is as slow as trying to decrypt a file.
 const SCRYPT_COST: u8 = 14;
 
 /// Identifies a key without revealing it.

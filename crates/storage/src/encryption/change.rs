@@ -19,7 +19,7 @@ pub struct KeyChange {
     dir: Arc<DataDir>,
     operator: OperatorKeys,
     keyring: Arc<Keyring>,
-    /// Number of files that did not use the current encryption at the last count.
+    /// The number of files that still used the previous encryption when they were last counted.
     outdated: AtomicUsize,
     is_complete: AtomicBool,
 }
@@ -31,9 +31,9 @@ impl fmt::Debug for KeyChange {
 }
 
 impl KeyChange {
-    /// Starts tracking a change, and counts the files that don't use the current encryption.
-    /// `keys_are_final` means that `KEYS` needs no further update: it holds a single data key, and
-    /// marks the directory as fully encrypted.
+    /// Starts to track the migration to the configured encryption, and counts the files that still
+    /// need it. `keys_are_final` means that the `KEYS` file needs no further update: it holds a
+    /// single data key, and marks the directory as fully encrypted.
     pub(super) fn begin(
         dir: Arc<DataDir>,
         operator: OperatorKeys,
@@ -55,21 +55,23 @@ impl KeyChange {
         self.operator.current.as_ref()
     }
 
-    /// Returns the number of files that did not use the current encryption at the last count.
+    /// Returns the number of files that still used the previous encryption when they were last
+    /// counted.
     #[must_use]
     pub fn outdated(&self) -> usize {
         self.outdated.load(Ordering::Acquire)
     }
 
-    /// Returns whether the change is complete. With encryption on, all files then use the current
-    /// key. With encryption off, all files are plaintext.
+    /// Returns whether all files have been migrated to the configured encryption: to the current
+    /// key if encryption is on, or to plaintext if it is off.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.is_complete.load(Ordering::Acquire)
     }
 
-    /// Completes the change if all files use the current encryption, by removing the data keys that
-    /// are no longer needed. Returns whether the change is complete.
+    /// Finishes the migration to the configured encryption, if no file uses the previous encryption
+    /// any more. Removes the data keys that are no longer needed. Returns whether the migration is
+    /// complete.
     ///
     /// # Errors
     /// [`EncryptionError`]. A later call tries again.
@@ -121,8 +123,9 @@ impl KeyChange {
     fn history_is_outdated(&self) -> Result<bool, EncryptionError> {
         let disk = self.dir.disk().as_ref();
         let logins = self.dir.path().join(LOGINS);
-        // Check the key file first. The history creates its marker file before it writes the new
-        // key, so the other order could miss a rotation that starts between the two checks.
+        // Check `LOGINS_KEY` before `LOGINS_REKEYING`. A key rotation creates `LOGINS_REKEYING`
+        // first, and then replaces `LOGINS_KEY`. Checks in the opposite order could miss a rotation
+        // that starts between them.
         let check = || -> io::Result<bool> {
             Ok(is_outdated(disk, &logins.join(LOGINS_KEY), &self.keyring)?
                 || disk.exists(&logins.join(LOGINS_REKEYING))?)

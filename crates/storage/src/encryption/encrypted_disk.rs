@@ -82,8 +82,8 @@ impl EncryptedDisk {
         self.keyring.encrypts
     }
 
-    /// Returns whether a file's encryption differs from that of new files. Missing and empty files
-    /// are never outdated.
+    /// Returns whether a file is encrypted differently from new files. Returns `false` for a
+    /// missing or empty file.
     ///
     /// # Errors
     /// The operating system's error.
@@ -98,7 +98,8 @@ impl EncryptedDisk {
 }
 
 impl dyn Disk {
-    /// Downcasts to an [`EncryptedDisk`]. The log uses this to encrypt its records itself.
+    /// Returns this disk as an [`EncryptedDisk`], if it is one. The write-ahead log needs that
+    /// disk's keys, because it encrypts each of its records separately.
     #[must_use]
     pub fn encryption(&self) -> Option<&EncryptedDisk> {
         (self as &dyn Any).downcast_ref()
@@ -300,7 +301,8 @@ impl Chunks {
 
         self.len += bytes.len() as u64;
         self.end = start + sealed.len() as u64;
-        // Cache the new partial chunk for the next append.
+        // Keep the plaintext of the incomplete last chunk, because the next append must encrypt
+        // that chunk again.
         content.drain(..content.len() - content.len() % CHUNK_BYTES);
         self.partial_chunk = Some(content);
         Ok(())

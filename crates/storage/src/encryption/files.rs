@@ -23,7 +23,8 @@ pub(super) fn data_subdirs(dir: &DataDir) -> Result<Vec<PathBuf>, EncryptionErro
 }
 
 /// Returns a plaintext file that the node would read at startup, if there is one. An encrypted file
-/// with a corrupt header doesn't count: the log and the state handle corruption.
+/// with a corrupt header is not returned, because the code that opens the log and the state handles
+/// corruption.
 ///
 /// # Errors
 /// [`EncryptionError::Io`].
@@ -33,7 +34,7 @@ pub fn find_plaintext_file(dir: &DataDir) -> Result<Option<PathBuf>, EncryptionE
         for name in disk.list(&subdir).map_err(io_error("list", &subdir))? {
             let path = subdir.join(&name);
             let head = || read_header(disk, &path).map_err(io_error("read", &path));
-            // Skip names with an extension, such as those of temporary files.
+            // Skip file names with an extension, such as the names of temporary files.
             let is_plaintext = match name.split_once('-').filter(|_| !name.contains('.')) {
                 // Early releases stored rows in a `rows-` directory, always unencrypted.
                 Some(("rows", _)) => true,
@@ -80,8 +81,8 @@ pub(crate) fn outdated_files(
 
 /// Returns whether the file at `path` is encrypted differently from new files.
 pub(super) fn is_outdated(raw_disk: &dyn Disk, path: &Path, keyring: &Keyring) -> io::Result<bool> {
-    // Early releases stored rows in an unencrypted `rows-` directory, which has no header to read.
-    // The state migrates that directory when it opens.
+    // Early releases stored rows in an unencrypted directory named `rows-…`, which has no file
+    // header to read. That directory is migrated when the node opens its state.
     if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"rows-")) {
         return Ok(keyring.encrypts);
     }

@@ -24,7 +24,8 @@ pub(crate) const SEAL_BYTES: usize = NONCE_LEN + 16;
 pub(crate) const FILE_HEADER_BYTES: usize = 64;
 const ID_OFFSET: usize = 32;
 
-/// Identifies a file's key: the id of the data key (8 bytes), then the file's salt.
+/// Identifies the encryption key of a file. It consists of the id of the data key (8 bytes) and the
+/// salt from which the file's key is derived.
 pub(crate) type FileId = [u8; 28];
 
 /// Returns the [`FileId`] in a header, or `None` if the file is plaintext or the header is corrupt.
@@ -63,13 +64,14 @@ impl DataKey {
         &self.0
     }
 
-    /// Derives the marker that is appended to `KEYS` once all files are encrypted. The marker has
-    /// the form of a data key, so release 0.2.0 accepts it as an earlier key that no file uses.
+    /// Derives the marker that is appended to the `KEYS` file once all files are encrypted. The
+    /// marker looks like a data key. Release 0.2.0, which doesn't know the marker, therefore reads
+    /// it as an old key that no file uses.
     pub(super) fn fully_encrypted_marker(&self) -> Self {
         Self::new(derive(&self.0, b"jeton/no-clear-files/1", &[]))
     }
 
-    /// Returns an id that reveals nothing about the key.
+    /// Returns an id for this data key, from which the key itself can't be derived.
     fn id(&self) -> [u8; 8] {
         derive(&self.0, b"jeton/data-key-id/1", &[])
     }
@@ -173,8 +175,8 @@ impl Keyring {
         }
     }
 
-    /// Returns whether a file's data key differs from that of new files. Pass `None` for a
-    /// plaintext file.
+    /// Returns whether a file is encrypted differently from new files, for example with an older
+    /// data key. Pass `None` as the `file_id` of a plaintext file.
     pub(crate) fn is_outdated(&self, file_id: Option<&FileId>) -> bool {
         let current = self.ids.first().filter(|_| self.encrypts);
         current.map(|id| &id[..]) != file_id.map(|file_id| &file_id[..8])

@@ -26,8 +26,8 @@ const KEY_BYTES: usize = 32;
 pub(super) struct KeysFile {
     /// The data keys, newest first. Never empty.
     pub(super) keys: Vec<DataKey>,
-    /// Whether all files had been encrypted when `KEYS` was written. If so, the node did not write
-    /// any plaintext file that is found in the directory.
+    /// Whether all files had been encrypted when `KEYS` was written. If so, a plaintext file in the
+    /// directory can't come from the node, and may be forged.
     pub(super) is_fully_encrypted: bool,
 }
 
@@ -56,7 +56,8 @@ impl KeysFile {
             match SealedFile::open(Arc::clone(&file), key).and_then(|file| Ok(file.read_all()?)) {
                 Ok(content) => {
                     let keys = Self::decode(&Zeroizing::new(content));
-                    // Authentic content that can't be decoded must come from a newer release.
+                    // The file was decrypted and authenticated, so it is not corrupt. If it can't
+                    // be decoded, a newer release must have written it.
                     let newer_format_error = || EncryptionError::Damaged {
                         file: path.clone(),
                         source: SealedError::Newer { version: u16::from(VERSION) + 1 },
@@ -78,8 +79,8 @@ impl KeysFile {
             keys.split_last().filter(|_| *version == VERSION && rest.is_empty())?;
 
         // The last entry is either the oldest data key, or the marker of a fully encrypted
-        // directory. Compare it with the marker of every key, not only the first: release 0.2.0 may
-        // have added a new key without updating the marker.
+        // directory. The marker is normally derived from the newest key. Try all keys anyway,
+        // because release 0.2.0 may have added a newer key without updating the marker.
         let is_fully_encrypted = earlier_entries
             .iter()
             .any(|key| DataKey::new(*key).fully_encrypted_marker().secret() == last_entry);

@@ -22,7 +22,8 @@ const COMPACT_MARKER: &str = "COMPACT";
 /// Number of entries copied per batch. Most entries are far smaller than 4 KiB.
 const COPY_BATCH_ENTRIES: usize = 1_024;
 
-/// The partial copy of a day that is being compacted.
+/// A new database into which compaction copies one day's entries. It replaces the original when it
+/// is complete.
 pub(super) struct DayCopy {
     source: DayId,
     db: Database,
@@ -42,8 +43,9 @@ impl History {
             return Ok(());
         }
 
-        // The listing is sorted, so `DAY.new` is handled while `DAY.old` still exists. The
-        // existence of `DAY.old` shows that the copy is complete.
+        // A compacted copy (`DAY.new`) is known to be complete if the original has been renamed to
+        // `DAY.old`. The names are sorted, so the loop handles `DAY.new` before it removes
+        // `DAY.old`.
         for name in RealDisk.list(&self.dir)? {
             let Some((day, kind @ ("new" | "old"))) = name.split_once('.') else { continue };
             let path = self.dir.join(&name);
@@ -58,9 +60,9 @@ impl History {
         RealDisk.sync_dir(&self.dir)
     }
 
-    /// Queues days for [`History::compact`]: every day if `all` is set, and otherwise only the days
-    /// with overwritten values. A compaction in progress is not interrupted. Returns whether any
-    /// day is queued.
+    /// Queues daily databases for [`History::compact`]: all of them if `all` is set, and otherwise
+    /// only those with overwritten values. A compaction in progress is not interrupted. Returns
+    /// whether any database is queued.
     ///
     /// # Errors
     /// The operating system's error.
@@ -78,12 +80,13 @@ impl History {
         Ok(!self.compaction_queue.is_empty())
     }
 
-    /// Copies the next batch of the queued days, mapping each entry through `recode`. Returns
-    /// whether more calls are needed.
+    /// Runs one step of compaction: copies the next batch of entries from the first queued day into
+    /// a new database, passing each entry through `recode`. Returns whether more calls are needed.
     ///
     /// # Errors
     /// Any I/O error, after which the remaining days must be queued again. If the disk is too full
-    /// for the copy, the day is removed, because overwritten values must not stay on disk.
+    /// for the copy, the day's database is removed, because overwritten values must not stay on
+    /// disk.
     pub fn compact(&mut self, recode: impl Fn(Entry) -> Option<Entry>) -> io::Result<bool> {
         let Some(&day_id) = self.compaction_queue.front() else { return Ok(false) };
         match self.copy_batch(day_id, recode) {
@@ -100,7 +103,8 @@ impl History {
         Ok(!self.compaction_queue.is_empty())
     }
 
-    /// Copies one batch of a day. Returns whether more entries may remain.
+    /// Copies one batch of entries from a day's database to its compacted copy. Returns whether
+    /// more entries may remain.
     fn copy_batch(
         &mut self,
         day_id: DayId,
@@ -164,19 +168,22 @@ impl History {
             RealDisk.sync_dir(&self.dir)
         };
 
-        // `recover` finishes the swap. If the original was not moved, it removes the copy instead.
+        // Move the original database aside, and let `recover` move the compacted copy into its
+        // place. If the original could not be moved, `recover` removes the copy instead.
         let move_result = move_original_aside();
         drop(copy);
         move_result.and(self.recover())
     }
 
-    /// Creates a day's directory, with the marker file that shows that it needs no compaction.
+    /// Creates the directory for one day's database. Adds the marker file that shows that the
+    /// database needs no compaction.
     pub(super) fn create_day(&self, day_id: DayId) -> io::Result<()> {
         RealDisk.create_dir_all(&self.path(day_id))?;
         RealDisk.open_or_create(&self.path(day_id).join(COMPACT_MARKER)).map(drop)
     }
 
-    /// Durably records that values of a day are about to be overwritten.
+    /// Durably marks a day's database as needing compaction. Call this before overwriting any of
+    /// its values.
     pub(super) fn mark_for_compaction(&mut self, day_id: DayId) -> io::Result<()> {
         if let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == day_id) {
             copy.is_compact = false;
@@ -185,7 +192,8 @@ impl History {
         RealDisk.sync_dir(&self.path(day_id))
     }
 
-    /// Mirrors a write to the day's copy, if there is one. If that fails, the copy starts over.
+    /// If the day's database is being compacted, applies a write to the compacted copy, too. If
+    /// that write fails, the compaction starts over.
     pub(super) fn write_copy(&mut self, day_id: DayId, entries: &[Entry], removed: &[Vec<u8>]) {
         let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == day_id) else { return };
         let entries = entries.to_vec();
@@ -195,7 +203,8 @@ impl History {
         }
     }
 
-    /// Removes the partial compaction copy if its source day no longer exists.
+    /// Abandons the running compaction and removes its partial copy, if the database that it was
+    /// copying has been removed.
     pub(super) fn abandon_orphaned_copy(&mut self) {
         let is_gone =
             |copy: &DayCopy| RealDisk.exists(&self.path(copy.source)).is_ok_and(|exists| !exists);

@@ -12,11 +12,12 @@ use std::time::Duration;
 use crate::background;
 use crate::disk::{Disk as _, RealDisk};
 
-/// Cache size for the day that is being written. sled uses several times this much memory.
+/// The cache size of today's database, which receives the writes. sled actually uses several times
+/// this much memory.
 const CACHE_BYTES: u64 = 2 << 20;
-/// Cache size for an older day while it is being read.
+/// The cache size for the database of a past day, while that database is being read.
 const OLD_CACHE_BYTES: u64 = 1 << 20;
-/// sled's flush interval for the day that is being written.
+/// sled's flush interval for today's database, which receives the writes.
 const FLUSH_INTERVAL_MS: u64 = 500;
 /// Maximum attempts to open a database that is still locked because it is being closed.
 const OPEN_ATTEMPTS_MAX: u32 = 100;
@@ -56,7 +57,8 @@ impl Database {
                 None => open_at(&path, is_write_heavy)?,
             };
 
-            // Don't drop the database during a panic: it could wait for its own threads forever.
+            // Don't drop the database if this thread panics. Dropping it waits for sled's
+            // background threads, which may never finish.
             let db = ManuallyDrop::new(db);
             let result = call(&db);
             Ok::<_, sled::Error>((ManuallyDrop::into_inner(db), result))
@@ -90,12 +92,14 @@ impl Database {
 
     pub(super) fn close(&mut self) {
         let Some(db) = self.db.take() else { return };
-        // Closing a corrupt database may panic or hang, and then it can't be reopened.
+        // Closing a corrupt database may panic or hang. In that case the database can't be
+        // reopened, so mark it as failed.
         self.has_failed |= matches!(run_with_timeout(self.timeout, move || drop(db)), Ok(Err(_)));
     }
 
     fn fail(&mut self) {
-        // Leak the database: dropping it could wait for its own threads forever.
+        // Leak the failed database. Dropping it waits for sled's background threads, which may
+        // never finish.
         forget(self.db.take());
         self.has_failed = true;
     }
@@ -114,7 +118,8 @@ pub(crate) fn run_with_timeout<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<Result<T, &'static str>> {
     let (sender, receiver) = sync_channel(1);
-    // The receiver is gone if the call has timed out.
+    // Ignore a failure to send the result: it means that the caller has timed out and stopped
+    // waiting.
     background::start("jeton-sled", move || drop(sender.send(work())))?;
     Ok(receiver.recv_timeout(timeout).map_err(|error| match error {
         RecvTimeoutError::Timeout => "sled timed out",
@@ -136,8 +141,8 @@ fn is_corruption(error: &sled::Error) -> bool {
 }
 
 fn open_at(path: &Path, is_write_heavy: bool) -> sled::Result<sled::Db> {
-    // Disable periodic flushes for days that are only read. sled would fsync their files even
-    // though nothing has changed.
+    // Disable periodic flushes for databases that are only read. Otherwise sled would fsync their
+    // files even though nothing has changed.
     let (cache_bytes, flush_every_ms) = if is_write_heavy {
         (CACHE_BYTES, Some(FLUSH_INTERVAL_MS))
     } else {

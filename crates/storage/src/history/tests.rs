@@ -26,8 +26,8 @@ fn put(history: &mut History, at: UnixMs, key: &[u8], value: &[u8]) -> io::Resul
     history.put(at, vec![(key.to_vec(), value.to_vec())], Vec::new())
 }
 
-/// Returns the values under `prefix`, newest day first, and the time since which the history is
-/// complete.
+/// Returns the values whose keys start with `prefix`, newest day first. Also returns the time since
+/// which the history has lost no entries.
 fn find_values(history: &mut History, prefix: &[u8]) -> (Vec<Vec<u8>>, Option<UnixMs>) {
     let mut values = Vec::new();
     let since = history.find(&[prefix.to_vec()], |entries| {
@@ -72,7 +72,7 @@ fn expired_days_are_removed() {
     let mut history = open_history(&dir, 2);
     assert_eq!(find_values(&mut history, b"a").0, [vec![3], b"changed".to_vec()]);
 
-    // After `clear`, the history is complete only since the next write.
+    // After `clear`, the history reports that it is complete only from the time of the next write.
     history.clear().expect("clear succeeds");
     assert_eq!(find_values(&mut history, b"a"), (Vec::new(), None));
     put(&mut history, days_later(3), b"a", b"new").expect("put succeeds");
@@ -90,13 +90,14 @@ fn oldest_days_are_removed_when_disk_space_is_low() {
         put(&mut history, days_later(day.into()), &[b'a', day], &[day]).expect("put succeeds");
     }
 
-    // A small shortage removes only the oldest day.
+    // If only a little disk space is needed, the history removes only its oldest day.
     shortage.store(1, Ordering::Relaxed);
     let maintenance_at = days_later(3).plus(MAINTENANCE_INTERVAL);
     put(&mut history, maintenance_at, b"b", b"b").expect("removing one day frees enough space");
     assert_eq!(history.list_days().expect("the days"), [(20_001, 0), (20_002, 0), (20_003, 0)]);
 
-    // A shortage that can't be met removes all earlier days, and the write fails.
+    // If the history can't free enough disk space, it removes all days before today, and the write
+    // fails.
     shortage.store(u64::MAX, Ordering::Relaxed);
     let maintenance_at = maintenance_at.plus(MAINTENANCE_INTERVAL);
     let error = put(&mut history, maintenance_at, b"c", b"c").expect_err("the disk is full");
@@ -107,7 +108,8 @@ fn oldest_days_are_removed_when_disk_space_is_low() {
         "the current day is never removed"
     );
 
-    // Writes resume after the backoff. Because of the gap, the history is complete only since then.
+    // Writes succeed again after the backoff. Entries were lost in the meantime, so the history
+    // reports that it is complete only from this write on.
     shortage.store(0, Ordering::Relaxed);
     put(&mut history, maintenance_at.plus(MAINTENANCE_INTERVAL), b"c", b"c")
         .expect("the disk has free space again");
@@ -185,7 +187,7 @@ fn database_that_times_out_is_recreated() {
     history.timeout = DATABASE_TIMEOUT;
     assert_eq!(find_values(&mut history, b"a").0, [b"0"], "the previous day is still readable");
 
-    // The next write recreates the day with attempt number 1.
+    // The next write creates a new database for the same day, whose directory name ends in `-1`.
     let retry_at = days_later(1).plus(MAINTENANCE_INTERVAL);
     put(&mut history, retry_at, b"a2", b"2").expect("put succeeds");
     assert_eq!(history.list_days().expect("the days"), [(20_000, 0), (20_001, 1)]);
@@ -195,7 +197,8 @@ fn database_that_times_out_is_recreated() {
     );
     drop(unblock);
 
-    // If a day in the middle is lost, the history is complete only since the following day.
+    // If the database of a day in the middle is lost, the history reports that it is complete only
+    // from the following day on.
     put(&mut history, days_later(2), b"a3", b"3").expect("put succeeds");
     let failing_call = |_: &sled::Db| Err::<(), _>(sled::Error::Unsupported("a test".into()));
     history.with_database((20_001, 1), failing_call).expect_err("the injected error");
@@ -203,7 +206,7 @@ fn database_that_times_out_is_recreated() {
     assert_eq!((values, since), (vec![b"3".to_vec(), b"0".to_vec()], Some(days_later(2))));
 }
 
-/// A crash may interrupt the rollover to a new day at any step.
+/// A crash may happen at any step while the history switches to a new day's database.
 #[test]
 fn crash_during_rollover_does_not_affect_other_days() {
     for step in 0..3 {
@@ -300,7 +303,7 @@ fn compaction_purges_overwritten_values_and_skips_clean_days() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = history_with_erasure(&dir);
 
-    // Only the day with the erasure is queued.
+    // Only the day in which a value was erased is queued for compaction.
     history.plan_compaction(false).expect("planning succeeds");
     assert_eq!(history.compaction_queue, [(20_000, 0)]);
 
@@ -319,13 +322,14 @@ fn writes_and_erasures_during_a_copy_are_not_lost() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = history_with_erasure(&dir);
 
-    // Queue all days, and stop after the first batch of the current day has been copied.
+    // Start to compact the databases of all days. Pause once the first batch of today's entries has
+    // been copied.
     history.plan_compaction(true).expect("planning succeeds");
     while history.compaction_queue.len() > 1 || history.copy.is_none() {
         assert!(history.compact(Some).expect("a batch is copied"));
     }
 
-    // Change keys that the copy's cursor has already passed.
+    // Change keys in the range that the compaction has already copied.
     put(&mut history, days_later(1), b"d", b"behind the cursor").expect("put succeeds");
     erase(&mut history, b"c");
 
@@ -333,7 +337,8 @@ fn writes_and_erasures_during_a_copy_are_not_lost() {
     assert_eq!(find_values(&mut history, b"d").0.len(), 1);
     assert!(!find_values(&mut history, b"c").0.contains(&b"of-carol".to_vec()));
 
-    // The erased value had been copied, so only a second compaction purges it.
+    // The first compaction had already copied the value when it was erased. So a second compaction
+    // is needed to remove it from the files.
     compact(&mut history);
     assert!(!files_contain(dir.path(), b"of-carol"));
 }
@@ -346,8 +351,8 @@ fn interrupted_compaction_keeps_live_entries_and_purges_erased_ones() {
         drop(history_with_erasure(&dir));
         compact(&mut history_with_erasure(&compacted_dir));
 
-        // Simulate a crash after `step` steps of a compaction, using the finished copy from the
-        // other directory.
+        // Create the files that a crash after `step` steps of a compaction would leave. Take the
+        // compacted database from `compacted_dir`.
         let [day, new, old] =
             ["", ".new", ".old"].map(|suffix| dir.path().join(format!("20000-0{suffix}")));
         let renames = [

@@ -1,5 +1,8 @@
-//! Handles requests on connections that are on probation. A connection is on probation, with
-//! limited time and memory, until its caller is identified and it fits within the connection limit.
+//! Handles requests on connections that are on probation.
+//!
+//! A new connection is on probation until its caller is identified and it has a slot within the
+//! connection limit. Until then, the node limits how long the connection stays open and how much
+//! memory it uses.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -24,17 +27,21 @@ use crate::port;
 /// Timeout for waiting for a free connection slot, capped by the call's deadline. It is short, so
 /// that the caller can fail over to another node within a second.
 const SLOT_WAIT_TIMEOUT: Duration = Duration::from_millis(400);
-/// The memory that is charged for each open HTTP/2 stream. Counting received bytes is not enough,
-/// because a few compressed bytes can expand into large headers.
+/// The bytes that each open HTTP/2 stream counts towards the memory limit of an unidentified
+/// connection. Counting only the received bytes is not enough, because a few compressed bytes can
+/// expand into large headers.
 const STREAM_BYTES: usize = 16 * 1024;
-/// Once a connection on probation is this old, an HTTP/1 response carries `Connection: close`. A
-/// health checker then reconnects, instead of losing a request when the probation times out.
+/// Once an unidentified HTTP/1 connection is this old, the next response carries `Connection:
+/// close`. A health checker then reconnects in time, and loses no request when the node closes the
+/// connection for never having authenticated.
 const KEEP_ALIVE_AGE_MAX: Duration = Duration::from_secs(30);
-/// Once a connection on probation has received this many bytes, an HTTP/1 response closes it.
-/// Otherwise the received bytes would add up until they exceed its memory limit.
+/// Once an unidentified HTTP/1 connection has received this many bytes, the next response carries
+/// `Connection: close`. All received bytes count towards such a connection's memory limit, so
+/// further requests would eventually exceed that limit.
 const KEEP_ALIVE_BYTES_MAX: usize = 16 * 1024;
 
-/// Handles a request on a connection that is on probation.
+/// Handles a request on a connection whose caller has not been identified yet, or that is beyond
+/// the connection limit.
 pub(super) async fn handle(
     gate: Gate,
     slot: Arc<ConnectionSlot>,
@@ -43,8 +50,9 @@ pub(super) async fn handle(
     let probation = slot.probation();
     let is_open_to_all = !gate.access.is_enabled();
 
-    // Without access control, any caller counts as identified once its request is complete, or at
-    // once if its connection is beyond the limit.
+    // Try to identify the caller. With access control, that requires credentials. Without access
+    // control, a caller counts as identified once its whole request has arrived, or immediately if
+    // its connection is beyond the connection limit.
     if !is_open_to_all {
         gate.access.recognize(&access::caller(request.extensions()));
     } else if request.body().is_end_stream() || !slot.is_within_limit() {
@@ -66,8 +74,9 @@ pub(super) async fn handle(
         port::refuse(&request, failures::no_connection_left())
     };
 
-    // A streaming request may never be complete, so a successful response identifies the caller,
-    // too. A gRPC refusal has HTTP status 200, but carries `grpc-status` in its headers.
+    // A successful response also marks the caller as identified, because the body of a streaming
+    // request may never end. The HTTP status alone doesn't show success: a gRPC refusal has status
+    // 200, and `grpc-status` in its headers.
     let is_refused = response.headers().contains_key(Status::GRPC_STATUS);
     if is_open_to_all && response.status().is_success() && !is_refused {
         slot.remote.mark_identified();
@@ -78,7 +87,8 @@ pub(super) async fn handle(
     }
 
     if stream.is_some() {
-        // The closure owns the guard, so the stream stays charged until the body is dropped.
+        // Move the guard into the response body, so that the HTTP/2 stream counts towards the
+        // connection's memory limit until the body is dropped.
         let hold_stream = move || {
             let _guard = &stream;
         };
@@ -91,7 +101,8 @@ pub(super) async fn handle(
     Ok(response)
 }
 
-/// A guard that charges a stream's memory to its connection until dropped.
+/// A guard that counts one HTTP/2 stream towards its connection's memory limit, until the guard is
+/// dropped.
 struct OpenStream(Arc<Probation>);
 
 impl OpenStream {

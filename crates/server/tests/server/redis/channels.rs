@@ -20,8 +20,8 @@ async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
     let mut other_tenant = Redis::connect(&rig).await;
     other_tenant.assert_replies(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
 
-    // The other tenant's subscriber doesn't count as a receiver. `Egx` enables key events (E) for
-    // generic commands (g) and for expiry (x).
+    // `PUBLISH` doesn't count the other tenant's subscriber in its reply. `Egx` enables key events
+    // (E) for generic commands (g) and for expiry (x).
     app.assert_replies(&[
         ("PUBLISH news early", "0"),
         ("CONFIG SET notify-keyspace-events Egx", "OK"),

@@ -86,8 +86,8 @@ async fn commands_beyond_the_entry_budget_are_deferred_and_applied_once() {
     // Create a 250 kB value, so that each `APPEND` to it is expensive.
     assert_eq!(connections[0].execute(&["SETRANGE", "text", "249999", "x"]).await, "250000");
 
-    // Run cheap commands first. The leader then estimates that the next commands are cheap, too,
-    // and puts more of them into one log entry than its budget allows.
+    // Run cheap commands first, so that the leader expects the next commands to be cheap, too. It
+    // then puts more of the expensive commands into one log entry than the entry's budget allows.
     for _ in 0..10 {
         connections[0].execute(&["SET", "small", "1"]).await;
     }
@@ -96,7 +96,8 @@ async fn commands_beyond_the_entry_budget_are_deferred_and_applied_once() {
         redis.send(&encode_command(&["APPEND", "text", "y"])).await;
     }
 
-    // Each `APPEND` returns a different length if it was applied exactly once.
+    // `APPEND` returns the value's new length. If each command was applied exactly once, the
+    // lengths are consecutive numbers.
     let mut lengths = Vec::new();
     for redis in &mut connections {
         lengths.push(redis.read_reply().await.parse::<u32>().expect("a length"));

@@ -39,8 +39,9 @@ async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
     let (rig, mut redis) =
         start(&[&format!("tenant={TENANT} prefix=s: id"), "tenant=other id"]).await;
 
-    // Write three sessions of alice: by a command, by a script and by a transaction. `s:1` keeps
-    // its owner when it is overwritten with a value that the node can't parse.
+    // Write three sessions of alice: by a command, by a script and by a transaction. The key `s:1`
+    // must still belong to alice after it is overwritten with a value in which the node can't find
+    // a user.
     assert_eq!(redis.execute(&["MSET", "s:1", ALICE, "s:bob", BOB, "other", ALICE]).await, "OK");
     assert_eq!(redis.execute(&["EVAL", SET_SCRIPT, "0", "s:2", ALICE]).await, "OK");
     redis
@@ -100,7 +101,8 @@ async fn a_late_save_does_not_undo_the_apps_logout_even_in_the_same_pipeline() {
     assert_eq!(redis.execute(&["SET", "s:3", ALICE]).await, "OK");
     assert_eq!(redis.execute(&["GET", "s:3"]).await, ALICE, "her next login works");
 
-    // Repeat the logout and the late save with scripts.
+    // Repeat the test with scripts: one deletes the session, and another then tries to save it
+    // again.
     let logout = encode_command(&["EVAL", "return redis.call('DEL', KEYS[1])", "1", "s:3"]);
     redis
         .send(&[logout, encode_command(&["EVAL", SET_SCRIPT, "1", "s:3", "s:3", ALICE])].concat())
@@ -132,8 +134,8 @@ async fn only_the_writes_of_a_suspended_user_are_refused() {
         assert!(reply.starts_with(if session == BOB { "OK" } else { REFUSED }), "{reply}");
     }
 
-    // Scripts with the same first key are batched into one log entry. Alice's scripts must not make
-    // bob's scripts in that entry fail.
+    // Scripts with the same first key are batched into one log entry. The refusal of alice's
+    // scripts must not make bob's scripts in the same entry fail.
     let mut clients = Vec::new();
     for session in sessions.repeat(2) {
         clients.push((Redis::log_in(&rig).await, session));

@@ -42,8 +42,8 @@ async fn a_script_or_transaction_beyond_its_budget_changes_nothing() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
 
-    // Each script writes a key, and fills the table `t` with 100 references to a 4 MB string. Its
-    // tail then exceeds one limit, which must roll the write back.
+    // All scripts begin alike: they write a key, and fill the table `t` with 100 references to a 4
+    // MB string. The rest of each script exceeds a different limit, which must roll the write back.
     let script_head = "redis.call('SET', 'a', 1) local s, t = ('x'):rep(4000):rep(1000), {} \
                  for i = 1, 100 do t[i] = s end";
     for (script_tail, limit) in [
@@ -105,7 +105,7 @@ async fn queued_slow_scripts_time_out_and_do_not_delay_other_tenants() {
         pending_replies.push(async move { other.read_reply().await });
     }
 
-    // Each of those transactions fails, while the scripts of `acme` keep running.
+    // The other tenant's transactions all fail, while the tenant `acme` can still run its scripts.
     let mut timeout_count = 0;
     while let Some(reply) = pending_replies.next().await {
         timeout_count += usize::from(reply.starts_with("-TRYAGAIN the script has waited 5 s"));
@@ -203,8 +203,8 @@ async fn memory_pinned_by_connections_is_limited_per_tenant() {
     acme.assert_replies(&[("SET small 1", "OK")]).await;
     let mut other = log_in_to_other_tenant(&rig).await;
     assert_eq!(other.execute(&["EVAL", &text, "0"]).await, "1");
-    // A large request counts towards the limit until after its reply is sent. One more round trip
-    // ensures that the node has released that memory.
+    // A large request counts towards the tenant's memory limit until shortly after its reply is
+    // sent. One more round trip ensures that the node has released that memory.
     other.assert_replies(&[("PING", "PONG")]).await;
 
     // Discarding one transaction frees enough memory for the script.
