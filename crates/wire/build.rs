@@ -22,8 +22,9 @@ fn redacted_messages() -> impl Iterator<Item = String> {
 const REDACTED_ADMIN_MESSAGES: [&str; 2] =
     ["jeton.admin.v1.SetIssuerRequest", "jeton.admin.v1.SetStreamRequest"];
 
-/// Large fields that are boxed. All responses share one enum, so an unboxed field would also
-/// enlarge the rotation responses, which are moved often.
+/// Large response fields that the generated code stores in a `Box`. All responses are variants of
+/// one enum, so a large inline field would make every response larger, including the frequently
+/// moved responses to `Rotate`.
 const BOXED_FIELDS: &[&str] = &[
     ".jeton.v1.ValidateResponse.outcome.active",
     ".jeton.v1.GetFamilyResponse.outcome.family",
@@ -31,7 +32,8 @@ const BOXED_FIELDS: &[&str] = &[
     ".jeton.v1.GetRecordResponse.outcome.record",
 ];
 
-/// Messages with a `oneof` of many variants, which take as much memory as the largest variant.
+/// Messages that need much memory when decoded. Each has a `oneof` with many variants, and so is
+/// always as large as its largest variant.
 const LARGE_MESSAGES: [&str; 2] = ["jeton.v1.Operation", "jeton.v1.TransactOperation"];
 
 /// A message's name, and the fields that `src/parts.rs` scans to count list entries. Each field is
@@ -71,8 +73,9 @@ fn repeated_field_layouts(descriptors: &[prost_types::FileDescriptorProto]) -> V
         layouts.push((name, fields.collect::<Vec<_>>()));
     }
 
-    // Prune the fields and messages that don't lead to a repeated field. Removing a message can
-    // make its parents irrelevant too, so repeat until nothing is removed.
+    // Remove the fields and messages that contain no repeated field at any depth. After a message
+    // is removed, the messages that embed it may become removable too, so repeat until nothing
+    // changes.
     loop {
         let names: BTreeSet<String> = layouts.iter().map(|(name, _)| name.clone()).collect();
         for (_, fields) in &mut layouts {
@@ -97,7 +100,8 @@ fn generate_table(layouts: &[MessageLayout]) -> String {
         let fields = fields.iter().map(|(number, is_repeated, nested)| {
             let is_large =
                 nested.as_ref().is_some_and(|name| LARGE_MESSAGES.contains(&name.as_str()));
-            // The weight is how much each list entry counts towards `PARTS_MAX`.
+            // `PARTS_MAX` limits the total number of list entries in a request. Each entry of this
+            // field counts `weight` times towards that limit.
             let weight = if !is_repeated {
                 0
             } else if is_large {

@@ -53,20 +53,22 @@ pub struct Denied {
     pub at: UnixMs,
 }
 
-/// Identifies the claim because of which an access token was denied.
+/// The kind of check that caused an access token to be denied, such as the check of its `jti` or of
+/// its issue time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Basis {
-    /// The token's `jti` was revoked. This check is exact.
+    /// The access token's `jti` was revoked. The result is exact: it doesn't depend on clocks.
     Jti,
-    /// The token's subject, client or tenant is suspended. This check is exact.
+    /// The access token's subject, client or tenant is suspended. The result is exact: it doesn't
+    /// depend on clocks.
     Suspension,
-    /// The token's session has ended. This check is exact.
+    /// The access token's session has ended. The result is exact: it doesn't depend on clocks.
     Session,
-    /// The token's family is revoked. This check is exact.
+    /// The access token's family is revoked. The result is exact: it doesn't depend on clocks.
     Family,
-    /// The token's position claim is lower than the position of a matching cutoff. This check is
-    /// exact.
+    /// The access token's position claim (`jpos`) is lower than the position of a matching cutoff.
+    /// The result is exact: it doesn't depend on clocks.
     Position,
     /// The token was issued before a cutoff, or up to [`limits::ACCESS_SKEW`] after it. This check
     /// is approximate, because it depends on clocks.
@@ -105,12 +107,13 @@ impl Mark {
 /// For a token without a family, this describes the roots of its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lineage {
-    /// The roots can't be checked, because the necessary rows are unavailable, as in a client's
-    /// local view.
+    /// It is unknown whether a root of the token's family or session is revoked, because that
+    /// family or session is not available. This is the case in a resource server's view, for
+    /// example.
     Unknown,
-    /// No root has been revoked since the family's origin.
+    /// None of the roots of the token's family or session has been revoked since that login began.
     Active,
-    /// One of the roots is revoked.
+    /// A root of the token's family or session, such as its subject or grant, is revoked.
     Revoked(Basis, Mark),
 }
 
@@ -127,10 +130,11 @@ pub trait RevocationFacts {
     /// If the query fails.
     fn denial(&self, jti: &str, client: &str) -> Result<Option<Mark>, Self::Error>;
 
-    /// Returns the first suspension of a subject, a client or the tenant.
+    /// Returns a suspension that applies to `subject`, to `client` or to the whole tenant, if there
+    /// is any. If several apply, returns the first.
     ///
     /// # Errors
-    /// If the query fails.
+    /// Fails if the suspensions can't be read.
     fn suspension(
         &self,
         subject: Option<&str>,
@@ -222,17 +226,19 @@ pub fn check_claims<F: RevocationFacts>(
 
     match facts.lineage(claims)? {
         Lineage::Revoked(basis, revocation) => return Ok(revocation.into_denial(basis)),
-        // The stored roots are authoritative, so the approximate check by `iat` is unnecessary.
+        // The stored family or session shows that none of the token's roots is revoked. That result
+        // is exact, so skip the approximate check by `iat`.
         Lineage::Active => return Ok(Access::Active),
         Lineage::Unknown => {}
     }
 
-    // The position has already been checked exactly, so don't fall back to `iat`.
+    // If the token has a position claim, it was already compared exactly with the cutoffs. Only a
+    // token without that claim needs the approximate check by `iat`.
     if claims.position.is_some() {
         return Ok(Access::Active);
     }
 
-    // A token without `iat` may be older than any cutoff.
+    // The age of a token without `iat` is unknown, so treat the token as older than every cutoff.
     let issued_at = claims.issued_at.unwrap_or(UnixMs(0));
     let token_predates = |cutoff: &Mark| issued_at <= cutoff.at.plus(limits::ACCESS_SKEW);
     let first = first_cutoff(facts, claims, token_predates)?;
@@ -252,7 +258,9 @@ fn first_cutoff<F: RevocationFacts>(
         first = facts.reauthentication(subject)?.filter(&applies);
     }
 
-    // Look up each combination of subject, client, device and session for which cutoffs exist.
+    // Each mask stands for the fields that a cutoff matches on: some combination of subject,
+    // client, device and session. For each mask in use, look up the cutoff that has the token's
+    // values in those fields.
     for mask in (0..MASK_COUNT).filter(|mask| masks & (1 << mask) != 0) {
         let Some(names) = masked(claims.names(), mask) else { continue };
         let Some(revocation) = facts.cutoff(mask, names, claims)? else { continue };

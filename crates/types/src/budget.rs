@@ -32,16 +32,18 @@ impl Work {
     pub const NONE: Self = Self(0);
     /// The budget of one command, or of one read.
     pub const COMMAND: Self = Self(limits::WORK_MAX as u64);
-    /// The budget of one step of a sweep, a listing or a pipeline. Any remaining work continues in
-    /// the next step.
+    /// The work budget for one step of a job that runs in several steps, such as a sweep, a listing
+    /// or a pipeline of commands. Work beyond the budget is left to the next step.
     pub const STEP: Self = Self(limits::STEP_WORK_MAX as u64);
     /// The budget of one log entry. Once it is spent, the entry's remaining commands are deferred
     /// to a later entry.
     pub const ENTRY: Self = Self(limits::ENTRY_WORK_MAX as u64);
-    /// A command or read above this threshold is *costly*. Nodes rate-limit costly work per tenant.
+    /// The most work that a command or read can need without being rate-limited. Anything above
+    /// this amount is called *costly*, and nodes rate-limit it per tenant.
     pub const ORDINARY: Self = Self(limits::ORDINARY_WORK_MAX as u64);
-    /// Work above this threshold is *heavy*, and has a stricter rate limit than costly work. Work
-    /// that is limited by [`Work::STEP`] stays below this threshold.
+    /// A command or read that needs more work than this amount is called *heavy*. Nodes rate-limit
+    /// it more strictly than one that merely exceeds [`Work::ORDINARY`]. A step with the budget
+    /// [`Work::STEP`] is never heavy.
     pub const HEAVY: Self = Self(2 * Self::STEP.0);
     /// A budget that no command can exhaust.
     pub const UNLIMITED: Self = Self(u64::MAX);

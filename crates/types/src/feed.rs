@@ -12,7 +12,7 @@ use crate::reply::{EventKind, RevocationCause};
 pub struct FeedEntry {
     /// The command's position. Entries are sorted by position, without duplicates.
     pub position: Position,
-    /// When the command was applied.
+    /// When the command that caused this feed entry was applied.
     pub at: UnixMs,
     /// The time by which every access token that this entry could affect will have expired.
     pub until: UnixMs,
@@ -28,7 +28,7 @@ pub enum Change {
     FamilyRevoked {
         /// The family that was revoked.
         family: FamilyId,
-        /// Why it is revoked.
+        /// Why the family was revoked.
         cause: RevocationCause,
     },
     /// A session was ended.
@@ -36,7 +36,8 @@ pub enum Change {
         /// The session that was ended.
         session: SessionId,
     },
-    /// All matching logins that began before the entry's position were revoked.
+    /// A cutoff has revoked all logins that match these fields and began before this feed entry's
+    /// position.
     Cutoff {
         /// The subject that logins must match; `None` matches any subject.
         subject: Option<SubjectId>,
@@ -71,16 +72,18 @@ pub enum Change {
         /// The resumed root.
         what: Suspendable,
     },
-    /// An event other than a revocation, such as a password change. Only Shared Signals receivers
-    /// get it.
+    /// An event other than a revocation, such as a password change. The event is sent only to
+    /// Shared Signals receivers, and not to watchers.
     Signal(Box<Signal>),
-    /// The list of sessions and families that an earlier cutoff revoked. Only Shared Signals
-    /// receivers get it.
+    /// Lists the sessions and families that a cutoff earlier in the feed has revoked. The list is
+    /// sent only to Shared Signals receivers, and not to watchers.
     Ended(Box<Ended>),
-    /// A marker that applies to the next change in the entry. The login that the next change
-    /// revokes had already ended for another reason, and receivers were notified at that time.
+    /// Annotates the next `Change` in the same feed entry. That change revokes a login which had
+    /// already ended for another reason, so receivers have already been notified that the login
+    /// ended.
     WasOver {
-        /// Whether OAuth clients with back-channel logout were notified, too.
+        /// Whether OAuth clients were also notified, by back-channel logout, when the login first
+        /// ended.
         clients_know: bool,
     },
 }
@@ -93,7 +96,7 @@ impl FeedEntry {
         self.changes.iter().any(Change::is_revocation)
     }
 
-    /// Returns when the entry can be removed.
+    /// Returns the time at which this entry can be removed from the revocation feed.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn ends_at(&self) -> UnixMs {
@@ -109,7 +112,8 @@ pub fn retention_end(at: UnixMs, until: UnixMs) -> UnixMs {
 }
 
 impl Change {
-    /// Converts an event to a change. Returns `None` if the event has no matching change.
+    /// Converts a state machine event to the `Change` that the revocation feed reports for it.
+    /// Returns `None` if no `Change` corresponds to the event.
     #[doc(hidden)] // Not part of the client's API.
     pub fn from_event(family: Option<FamilyId>, kind: &EventKind) -> Option<Self> {
         Some(match kind {
@@ -139,8 +143,8 @@ impl Change {
         })
     }
 
-    /// Returns whether the change affects checks of access tokens. Watchers receive only such
-    /// changes.
+    /// Returns whether this change can affect whether an access token is accepted. Watchers receive
+    /// only the changes for which this is true.
     #[inline]
     #[must_use]
     pub fn is_revocation(&self) -> bool {
@@ -161,7 +165,7 @@ impl Change {
         }
     }
 
-    /// Returns whether an event of this kind appears in the feed.
+    /// Returns whether a state machine event of this `kind` appears in the revocation feed.
     #[inline]
     #[must_use]
     pub fn is_in(family: Option<FamilyId>, kind: &EventKind) -> bool {
@@ -172,16 +176,18 @@ impl Change {
 /// The sessions and families that a cutoff ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {
-    /// The revoked sessions: those of the cutoff's subject, or the single session that it targets.
+    /// The sessions that the cutoff has revoked. They are either the sessions of the cutoff's
+    /// subject, or the one session that the cutoff names.
     pub sessions: Vec<SessionId>,
-    /// The revoked families. They are listed only if the cutoff had exceptions, because otherwise
-    /// the cutoff's criteria are enough to identify them.
+    /// The families that the cutoff has revoked. The list is filled only if the cutoff spared some
+    /// logins. Otherwise the cutoff's criteria are enough to identify the revoked families.
     pub families: Vec<FamilyId>,
     /// Whether the cutoff spared some families or sessions.
     pub but_for_some: bool,
     /// Whether the cutoff ended more logins than are listed here.
     pub more: bool,
-    /// The subject of the cutoff, if the subject has more sessions than are listed here.
+    /// The subject that the cutoff names. Set only if that subject has more sessions than
+    /// `sessions` lists.
     pub subject: Option<SubjectId>,
 }
 
@@ -191,6 +197,7 @@ pub struct Ended {
 pub struct Horizon {
     /// The earliest issue time (`iat`) of a token that the view can check.
     pub issued_at: UnixMs,
-    /// The lowest position (`jpos`) that the view can check. Used for tokens without `iat`.
+    /// The view can check an access token without `iat` only if the token's position claim (`jpos`)
+    /// is at least this position.
     pub position: Position,
 }

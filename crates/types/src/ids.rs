@@ -38,7 +38,7 @@ pub enum IdError {
     Control {
         /// The kind of identifier.
         what: &'static str,
-        /// Offset of the character in bytes.
+        /// The byte offset of the control character within the identifier.
         at: usize,
     },
     /// A fixed-size identifier has the wrong length.
@@ -170,8 +170,8 @@ text_ids! {
     GrantId "grant"
     /// The name of a lock. Callers that use the same name compete for the same lock.
     LockName "lock"
-    /// The holder of a lock, or a caller that waits for it. Fences distinguish holders with the
-    /// same name.
+    /// The name of a caller that holds a lock or waits for it. Several callers may use the same
+    /// name, because their leases still have different fences.
     HolderId "holder"
     /// An access token, by its `jti` claim (RFC 7519 §4.1.7).
     Jti "jti"
@@ -359,7 +359,8 @@ macro_rules! display_as_number {
 
 display_as_number!(Position, Fence);
 
-/// Serializes counters in rows with a fixed size, so that a row does not grow with each rotation.
+/// Implements serialization with a fixed size of eight bytes for counter types. With a
+/// variable-length encoding, a family's row would grow as rotations increase its counters.
 macro_rules! fixed_counter {
     ($($name:ident),*) => {$(
         impl Serialize for $name {

@@ -7,8 +7,9 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
-// Modules are in layers, and import only from their own and earlier ones. `tests/house/layers.rs`
-// reads the layers from here: a blank line begins the next one.
+// The modules below are grouped into layers, separated by blank lines. A module may import only
+// from its own layer and from layers listed before it. `tests/house/layers.rs` reads the layers
+// from this file.
 
 // Basic values.
 pub mod budget;

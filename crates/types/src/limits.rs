@@ -1,5 +1,5 @@
-//! All limits, each with its unit in its name. A request that exceeds one is refused with an
-//! explanation.
+//! Defines all of Jeton's limits. Each constant's name or type gives its unit. A request that
+//! exceeds a limit is refused with an explanation.
 
 use crate::ids::{self, DurationMs};
 
@@ -24,7 +24,8 @@ pub const REASON_BYTES_MAX: usize = 256;
 /// Maximum number of a tenant's predicates whose sweep has not finished. At the limit, a caller
 /// that creates another predicate must retry until the oldest sweep is done.
 pub const PREDICATES_MAX: usize = 64;
-/// The number of active predicates at which sweeps start to run at shorter intervals.
+/// When a tenant has this many predicates with unfinished sweeps, the sweep steps run at shorter
+/// intervals.
 pub const PREDICATES_HIGH_WATERMARK: usize = PREDICATES_MAX / 2;
 /// How long a caller waits before it retries because of [`PREDICATES_MAX`].
 pub const PREDICATE_RETRY_DELAY: DurationMs = DurationMs(250);
@@ -41,8 +42,8 @@ pub const ROTATIONS_PER_S_MAX: u32 = 1_000;
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum [work](crate::budget::Work) of one command or read.
 pub const WORK_MAX: usize = 128 * 1024 * 1024;
-/// The work budget of one step of a sweep, a listing or a pipeline. The step stops when the budget
-/// is spent.
+/// The work budget for one step of a job that runs in several steps, such as a sweep, a listing or
+/// a pipeline of commands. The step stops when this budget is used up.
 pub const STEP_WORK_MAX: usize = 16 * 1024 * 1024;
 /// The work budget of one log entry. Once it is spent, the entry's remaining commands are not
 /// applied. A full batch of ordinary logins fits into this budget.
@@ -53,8 +54,8 @@ pub const ORDINARY_WORK_MAX: usize = 64 * 1024;
 pub const RING_LEN: usize = 4;
 /// Maximum number of rows that one sweep command may visit.
 pub const SWEEP_ROWS_MAX: u32 = 1_000;
-/// One step of erasing or exporting a subject's data stops after reading and writing this many
-/// bytes. Its last read may overshoot, but the total stays below twice this value.
+/// The number of bytes read and written after which one step of a subject's erasure or export
+/// stops. The step's last read may exceed this limit, but the total stays below twice the limit.
 pub const SUBJECT_STEP_BYTES: usize = 1024 * 1024;
 /// Maximum encoded size of one row. It is well above the size of the largest possible family.
 pub const ROW_BYTES_MAX: usize = 512 * 1024;
@@ -70,14 +71,16 @@ pub const ANCESTORS_MIN: u32 = 16;
 /// The highest value of the tenant setting `ancestors_max`, which is the number of spent
 /// generations that a family of opaque tokens remembers.
 pub const ANCESTORS_MAX: u32 = 65_536;
-/// Maximum number of aliases per generation. An alias is the successor from a concurrent refresh
-/// that lost the race, but is accepted in addition to the winner's successor.
+/// Maximum number of additional successors (aliases) per generation. If several callers rotate one
+/// opaque token concurrently, the family can accept the later callers' successors as aliases of the
+/// first successor.
 pub const ALIASES_MAX: u16 = 128;
-/// Maximum number of generations of opaque tokens that the sweep deletes each time it visits an
-/// ended family.
+/// The sweep deletes the stored opaque tokens of an ended family in batches. This is the maximum
+/// number of generations in one batch.
 pub const ANCESTORS_RECLAIMED: usize = 250;
-/// The highest allowed cap on active families. Creating a family evicts at most this many others.
-/// The exception is a subject's first cap, for which [`ROSTER_MEMBERS_MAX`] is the bound.
+/// The highest allowed cap on a subject's active families. Creating a family normally evicts at
+/// most this many families. Only the subject's first creation with a cap may evict more, up to
+/// [`ROSTER_MEMBERS_MAX`].
 pub const CAP_FAMILIES_MAX: u32 = 256;
 /// Maximum number of families in a roster: the list of a subject's families that is kept to enforce
 /// caps.
@@ -109,13 +112,14 @@ pub const PAGE_ROWS_MAX: u32 = 1_000;
 /// A request older than this is refused as `STALE_REQUEST`. Replies are stored for twice this time,
 /// so that retries get the original reply.
 pub const REQUEST_TTL: DurationMs = DurationMs::from_secs(10 * 60);
-/// Once a successor has been in use for this long, presenting its spent predecessor no longer
-/// returns the successor.
+/// The longest time after a successor's first use in which presenting the spent predecessor can
+/// still return that successor.
 pub const SUCCESSOR_SETTLE_TIME: DurationMs = DurationMs::from_secs(5);
 /// How long an expired or revoked login stays stored. During this time, refusals report why the
 /// login ended. Afterwards they report `NOT_FOUND`.
 pub const RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// The login history records a refresh only after at least this much idle time.
+/// A refresh appears in the history of logins only if the login had been unused for at least this
+/// long.
 pub const LOGIN_IDLE_THRESHOLD: DurationMs = DurationMs::from_secs(4 * 60 * 60);
 /// Longest grace window of a family.
 pub const GRACE_MAX: DurationMs = DurationMs::from_secs(60 * 60);
@@ -139,24 +143,27 @@ pub const BOUNDED_AGE_MAX: DurationMs = DurationMs::from_secs(60);
 pub const FEED_RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 /// Maximum number of access tokens in one `CheckAccess`.
 pub const ACCESS_CHECKS_MAX: usize = 256;
-/// The interval at which the sweep visits a family, to erase the sealed successor that a rotation
-/// may have left in it.
+/// The interval at which the sweep visits each family, to erase the encrypted successor token
+/// (seal) that a rotation may have stored in the family's row.
 pub const SEAL_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// Maximum number of callers that wait for one lock.
 pub const LOCK_WAITERS_MAX: u32 = 10_000;
 /// Maximum number of leases in one `Renew`.
 pub const RENEW_LEASES_MAX: usize = 256;
-/// Maximum size of the sealed result that a lock's holder publishes to its waiters (single flight).
+/// Maximum size of the encrypted result that a lock's holder publishes to the callers that wait for
+/// it (single flight).
 pub const RESULT_BYTES_MAX: usize = 64 * 1024;
 /// Minimum duration of a lease. A shorter lease would be mostly used up by the round trip to the
 /// cluster.
 pub const LEASE_TTL_MIN: DurationMs = DurationMs(100);
 /// Longest lease. To hold a lock for longer, renew the lease.
 pub const LEASE_TTL_MAX: DurationMs = DurationMs::from_secs(60 * 60);
-/// Maximum time to wait for a lock. A wait cannot outlast the validity of its request id.
+/// Maximum time to wait for a lock. It equals [`REQUEST_TTL`], because the id of the waiting
+/// request is valid only for that long.
 pub const LOCK_WAIT_MAX: DurationMs = REQUEST_TTL;
-/// Maximum time for which the published result of a single flight stays available.
+/// Maximum time for which a result that a lock's holder has published stays available to other
+/// callers.
 pub const RESULT_TTL_MAX: DurationMs = DurationMs::from_secs(60 * 60);
 
 /// Maximum size of a record's value.
@@ -171,22 +178,23 @@ pub const PRECONDITIONS_MAX: usize = 8;
 pub const PRECONDITION_NAME_BYTES_MAX: usize = 64;
 /// Maximum number of record kinds for which a tenant has custom settings.
 pub const RECORD_KINDS_MAX: usize = 256;
-/// Maximum number of record kinds for which local checks can be enabled.
+/// Maximum number of record kinds that nodes can be configured to read from their own state (local
+/// checks).
 pub const LOCAL_KINDS_MAX: usize = 64;
 /// Maximum lifetime of a record. It does not apply to records without an expiry time.
 pub const RECORD_LIFETIME_MAX: DurationMs = FAMILY_LIFETIME_MAX;
-/// Maximum time for which an expired record is retained if it has roots, such as a subject. This
-/// bound ensures that a cutoff outlives every record that it revokes.
+/// Maximum time for which an expired record stays stored if it has roots, such as a subject. The
+/// limit ensures that a revoked record is removed before the cutoff that revokes it.
 pub const RECORD_KEPT_MAX: DurationMs = FAMILY_LIFETIME_MAX;
 /// The longest window that can be configured for the rate limit on failed record lookups.
 pub const ATTEMPTS_WINDOW_MAX: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// The highest number of failed record lookups per window that a tenant may allow. It bounds
-/// storage, because each distinct source of failed lookups needs one row.
+/// The highest limit on failed record lookups per window that a tenant may configure. This maximum
+/// bounds storage, because each session or IP address with failed lookups needs one counter row.
 pub const ATTEMPTS_MISSES_MAX: u32 = 1_000_000;
 /// Maximum number of records that one `CollectExpired` may delete.
 pub const COLLECT_ROWS_MAX: u32 = 1_000;
-/// Maximum number of records that the sweep reclaims in one visit, after `DeleteRecords` has
-/// deleted them by index key.
+/// After `DeleteRecords`, the sweep removes the rows of the deleted records in batches. This is the
+/// maximum number of records in one batch.
 pub const CUT_ROWS_MAX: u32 = 250;
 /// Maximum number of index entries that one scan reads when it looks up records by index key.
 pub const FIND_ROWS_MAX: usize = 64;
@@ -201,17 +209,20 @@ pub const TRANSACTION_REPLY_BYTES_MAX: usize = 384 * 1024;
 pub const KEY_DATABASES: u8 = 16;
 /// Maximum length of a Redis key name.
 pub const KEY_NAME_BYTES_MAX: usize = 16 * 1024;
-/// A Redis key name of up to this size is stored inline in its row's key. Below cluster level 13,
-/// longer names are refused.
+/// The longest Redis key name that is stored in full within the storage key of its row. Clusters
+/// below level 13 refuse longer names.
 pub const KEY_SHORT_NAME_BYTES: usize = 1_024;
-/// Maximum size of a Redis string, or of one element of a collection.
+/// Maximum size of a Redis string, or of one element of a Redis collection.
 ///
-/// The limit applies to a whole collection if it is a hash that belongs to a user, or if the
-/// cluster level is below 13. Each element then counts as its size plus [`KEY_ELEMENT_BYTES`].
+/// In two cases, the limit applies to the total size of a collection instead: for a hash that
+/// belongs to a user, and for all collections while the cluster's level is below 13. Each element
+/// then counts as its size plus [`KEY_ELEMENT_BYTES`].
 pub const KEY_VALUE_BYTES_MAX: usize = 256 * 1024;
-/// The overhead per element that counts towards [`KEY_VALUE_BYTES_MAX`].
+/// The overhead in bytes that is added for each element when the total size of a Redis collection
+/// is compared with [`KEY_VALUE_BYTES_MAX`].
 pub const KEY_ELEMENT_BYTES: usize = 8;
-/// Maximum total size of the replies to one `RunKeys`, which are stored in one row.
+/// Maximum total size of the replies to one batch of Redis commands (`RunKeys`). The replies must
+/// fit into one row, where they are cached for retries.
 pub const KEY_ANSWER_BYTES_MAX: usize = 384 * 1024;
 /// Maximum total size of the values that one Redis command, or one `RunKeys` batch, may read.
 pub const KEY_READ_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -221,11 +232,11 @@ pub const KEYS_TTL: DurationMs = DurationMs::from_secs(10);
 /// If a caller revokes an opaque token that the store doesn't know, importing that token is refused
 /// for this long.
 pub const UNKNOWN_TOKEN_TTL: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
-/// How long writes to a Redis key are blocked after its user's revocation, if logins may reuse key
-/// names.
+/// How long a revoked user's web session can't be written back to its Redis key. This value applies
+/// if the app may reuse the key name for a later login.
 pub const KEY_ENDED_REUSED: DurationMs = DurationMs::from_secs(10);
-/// How long writes to a Redis key are blocked after its user's revocation, if each login gets a new
-/// key name.
+/// How long a revoked user's web session can't be written back to its Redis key. This value applies
+/// if the app gives each login a new key name.
 pub const KEY_ENDED_UNIQUE: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
 /// How long writes to a Redis session key are blocked after the app has deleted the key, or the key
 /// has expired. Applies only to entries of `redis_subjects` with `names=unique`.
@@ -233,10 +244,11 @@ pub const KEY_LOGGED_OUT: DurationMs = DurationMs::from_secs(60 * 60);
 /// Maximum number of random elements that a Redis command such as `SRANDMEMBER` may request with a
 /// negative count, which allows duplicates.
 pub const KEY_CHOICES_MAX: usize = 10_000;
-/// Maximum number of rows that the sweep reads in one visit to reclaim the keys of a flushed Redis
-/// database.
+/// After a Redis database is flushed, the sweep removes its keys in batches. This is the maximum
+/// number of rows that one batch reads.
 pub const FLUSH_ROWS_MAX: usize = 100;
-/// Longest time that the store remembers a proof for `SeenOnce`.
+/// The longest time for which `SeenOnce` remembers the id of a single-use proof, such as a DPoP
+/// proof.
 pub const SEEN_LIFETIME_MAX: DurationMs = FAMILY_LIFETIME_MAX;
 /// Maximum number of caller identities in a cluster.
 pub const IDENTITIES_MAX: usize = 1_000;
@@ -256,16 +268,17 @@ pub const SIGNING_KEYS_MAX: usize = 16;
 pub const URL_BYTES_MAX: usize = 1_024;
 /// Maximum number of streams of one tenant.
 pub const STREAMS_MAX: usize = 1_000;
-/// At the stream limit, a new stream may replace a stream whose receiver has acknowledged nothing
-/// for this long.
+/// A stream counts as abandoned if its receiver has acknowledged no event for this long. If the
+/// tenant already has [`STREAMS_MAX`] streams, a new stream may replace an abandoned stream.
 pub const STREAM_ABANDONED_AFTER: DurationMs = DurationMs::from_secs(28 * 24 * 60 * 60);
 /// Maximum total size of the text fields of one stream.
 pub const STREAM_BYTES_MAX: usize = 8 * 1024;
-/// Maximum number of sessions and families that one feed change lists as revoked by a cutoff.
+/// The revocation feed lists the sessions and families that a cutoff has revoked. This is the
+/// maximum number of them in one `Change::Ended` item.
 pub const ENDED_MAX: usize = 100;
 /// Maximum number of events that a stream's receiver may acknowledge out of order.
 pub const ACKNOWLEDGED_AHEAD_MAX: usize = 1_024;
-/// Maximum size of a signal's JSON details.
+/// Maximum size of the JSON content of an event that a caller submits with `SendSignal`.
 pub const SIGNAL_BYTES_MAX: usize = 16 * 1024;
 /// The number of access tokens that one status list covers.
 pub const STATUS_LIST_LEN: u64 = 1 << 20;

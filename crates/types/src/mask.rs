@@ -1,17 +1,19 @@
 //! Bit masks that record which fields a cutoff matches on: subject, client, device and session.
 
-/// The cutoff names a subject.
+/// The bit that is set in a cutoff's mask if the cutoff applies to a specific subject.
 pub const SUBJECT: u8 = 1;
-/// The cutoff names a client.
+/// The bit that is set in a cutoff's mask if the cutoff applies to a specific OAuth client.
 pub const CLIENT: u8 = 2;
-/// The cutoff names a device.
+/// The bit that is set in a cutoff's mask if the cutoff applies to a specific device.
 pub const DEVICE: u8 = 4;
-/// The cutoff names a session.
+/// The bit that is set in a cutoff's mask if the cutoff applies to a specific session.
 pub const SESSION: u8 = 8;
-/// Each bit with the name of its field, in the order in which the fields appear in a row's key.
+/// Each bit of a cutoff's mask, with the name of the field that it stands for. The order is that of
+/// the fields in the storage key of a cutoff's row.
 pub const BIT_NAMES: [(u8, &str); 4] =
     [(SUBJECT, "subject"), (CLIENT, "client"), (DEVICE, "device"), (SESSION, "session")];
-/// The number of possible masks: all combinations of the four bits.
+/// The number of possible cutoff masks: all combinations of the bits for subject, client, device
+/// and session.
 pub const MASK_COUNT: u8 = 16;
 
 /// Keeps the entries of `names` (subject, client, device, session) whose bit is set in `mask`, and

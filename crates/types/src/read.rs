@@ -74,22 +74,22 @@ pub struct FamilyView {
     pub dead: Option<Refusal>,
 }
 
-/// A filter for families: every named field must match.
+/// A filter for listing families. A family is selected if it matches every field that is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct FamilyQuery {
-    /// Families of this subject.
+    /// Selects only the families of this subject.
     pub subject: Option<SubjectId>,
-    /// Families of this client.
+    /// Selects only the families of this OAuth client.
     pub client: Option<ClientId>,
-    /// Families on this device.
+    /// Selects only the families on this device.
     pub device: Option<DeviceId>,
-    /// Families that are bound to this session.
+    /// Selects only the families that are bound to this session.
     pub session: Option<SessionId>,
     /// Families with these attributes. At most [`limits::ATTRIBUTES_MAX`].
     pub attributes: Vec<(Arc<str>, Arc<str>)>,
     /// Whether to include revoked, expired and suspended families that are still retained.
     pub include_dead: bool,
-    /// Families of this grant.
+    /// Selects only the families that belong to this grant.
     #[serde(skip)]
     pub grant: Option<GrantId>,
 }
@@ -123,8 +123,8 @@ impl FamilyQuery {
         }
         bytes.push(u8::from(*include_dead));
 
-        // `grant` was added later. It is hashed only if set, so that a query without it has the
-        // same digest as in earlier releases.
+        // Earlier releases have no `grant` field. Hash the field only if it is set, so that a query
+        // without a grant has the same digest in all releases.
         if let Some(grant) = grant {
             push_text(&mut bytes, grant.as_str());
         }
@@ -157,8 +157,8 @@ fn push_length(bytes: &mut Vec<u8>, length: usize) {
 /// The pagination cursor of a family listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FamilyCursor {
-    /// Position at which the last visited family was created.
+    /// The creation position of the last family that the listing has visited.
     pub created: Position,
-    /// The id of the last visited family.
+    /// The id of the last family that the listing has visited.
     pub family: FamilyId,
 }

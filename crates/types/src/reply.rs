@@ -42,7 +42,8 @@ pub use transact::{Transacted, TransactionRun};
 /// The state machine's reply to one command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reply {
-    /// The position of the command. A replayed reply keeps the original position.
+    /// The position of the command. The cached reply to a retry has the position of the first
+    /// attempt.
     pub position: Position,
     /// The state machine's time when it applied the command.
     pub at: UnixMs,
@@ -76,15 +77,16 @@ pub enum Done {
     TenantCreated,
     /// The new settings are in force.
     TenantSet {
-        /// The new version of the settings, which the next change must pass.
+        /// The new version of the tenant's settings. Send it with the next update to detect
+        /// concurrent changes.
         version: u64,
     },
     /// The tenant has a new MAC key, which is used for new tokens from now on.
     TenantKeyRotated {
-        /// The new key's number.
+        /// The id of the tenant's new MAC key.
         kid: Kid,
     },
-    /// The key is marked as compromised.
+    /// The tenant's MAC key is now marked as compromised.
     KeyMarkedCompromised,
     /// The family was created. Its first token has generation 0.
     FamilyCreated(FamilyCreated),
@@ -97,11 +99,12 @@ pub enum Done {
         /// The generation of the family's newest token.
         head: Generation,
     },
-    /// The OAuth client confirmed that it has received the family's newest token.
+    /// The `Touch` command succeeded: the OAuth client has confirmed that it received the family's
+    /// newest token.
     Touched,
     /// The family was updated.
     FamilyUpdated {
-        /// The family's new version, which the next change must pass.
+        /// The family's new version. The next `UpdateFamily` must send it as the expected version.
         version: u64,
     },
     /// The target is revoked as of this reply's position.
@@ -109,9 +112,11 @@ pub enum Done {
         /// Whether the target was already revoked, so that nothing changed.
         already: bool,
     },
-    /// The token was never issued. Revoking it still succeeds (RFC 7009 §2.2).
+    /// The token to revoke was never issued. That counts as a successful revocation (RFC 7009
+    /// §2.2).
     NothingToRevoke,
-    /// A `RequireReauthentication` or `DeleteRecords` is in force from this reply's position on.
+    /// A `RequireReauthentication` or `DeleteRecords` command has succeeded, and takes effect at
+    /// this reply's position.
     Cut,
     /// The sweep visited and reclaimed rows.
     Swept {
@@ -129,41 +134,46 @@ pub enum Done {
     /// The lock is held, so the caller was queued. This reply's position identifies the waiter.
     /// When the wait is over, a [`LeaseNotice::Settled`] with that position delivers the result.
     Queued {
-        /// The position of the latest `Acquire` command with this request id.
+        /// The position of the most recent attempt of this `Acquire` request. Retries have the same
+        /// request id, but a later position.
         asked: Position,
     },
-    /// The leases were renewed, except for the lost ones.
+    /// The requested leases were renewed, except for the leases in `lost`, which the caller no
+    /// longer holds.
     Renewed {
-        /// Indexes of the lost leases in the request, ascending.
+        /// The leases that were not renewed because the caller no longer holds them, as ascending
+        /// indexes into the request's list of leases.
         lost: Vec<u32>,
     },
     /// The lock is free, or was granted to the next waiter.
     Released,
-    /// The result of the single flight was published to all waiters.
+    /// The result that the lock's holder has computed was published to all callers that wait for
+    /// it.
     Published,
     /// The `Acquire` request was withdrawn. It no longer waits for the lock or holds it.
     Withdrawn,
     /// The session was created.
     SessionCreated(SessionCreated),
-    /// The session was used: its idle lifetime starts again.
+    /// The session's idle lifetime was restarted by `TouchSession`.
     SessionTouched(SessionTouched),
     /// The session ended as of this reply's position.
     SessionEnded(SessionEnded),
-    /// The target is suspended as of this reply's position.
+    /// The subject, client, family or tenant named in the request is suspended from this reply's
+    /// position on.
     Suspended {
         /// Whether the target was already suspended, so that nothing changed.
         already: bool,
     },
-    /// The target is no longer suspended.
+    /// The subject, client, family or tenant named in the request is no longer suspended.
     Resumed {
-        /// Whether the target was not suspended, so that nothing changed.
+        /// `true` if there was no suspension to lift, so that the command changed nothing.
         already: bool,
     },
     /// The settings of the record kind were saved.
     RecordKindSet,
     /// The record was created or replaced.
     RecordPut {
-        /// The record's new version, which the next change must pass.
+        /// The record's new version. Send it with the next update to detect concurrent changes.
         version: u64,
     },
     /// The record that was looked up.
@@ -184,14 +194,14 @@ pub enum Done {
     Consumed(Box<ConsumedRecord>),
     /// The single-use proof in a `SeenOnce` was presented for the first time.
     Fresh,
-    /// The token was already rotated, but the caller's successor was accepted too. It is an alias
-    /// of the first successor, and has the same generation.
+    /// Another caller had already rotated the presented token, but the family accepts this caller's
+    /// successor too. Both successors have the same generation.
     Adopted(Adopted),
     /// The transaction was evaluated: either all operations took effect, or one was refused.
     Transacted(Box<Transacted>),
     /// Everything that matches is revoked as of this reply's position.
     RevokedWhere(Box<RevokedWhere>),
-    /// This level is in force as of this reply's position.
+    /// The level that the cluster has from this reply's position on.
     LevelInForce(Level),
     /// The state machine's clock was set back by this duration. [`Reply::at`] is the corrected
     /// time.
@@ -203,7 +213,7 @@ pub enum Done {
     },
     /// The member's certificate name was saved.
     MemberNamed,
-    /// The progress of the audit log was saved.
+    /// The sequence number and MAC of the latest line in a node's audit log were saved.
     AuditNoted,
     /// An OAuth client was changed or deleted.
     OauthClientSet {
@@ -214,9 +224,9 @@ pub enum Done {
     SubjectErased {
         /// The cursor for the next step of the erasure; `None` if the erasure is complete.
         next: Option<SubjectCursor>,
-        /// Rows that were removed or changed.
+        /// The number of rows that this step of the erasure has removed or changed.
         erased: u32,
-        /// When the last remaining data will be deleted.
+        /// The time at which the last of the subject's remaining data will be deleted.
         until: UnixMs,
     },
     /// A tenant's issuer was changed or deleted.
@@ -237,9 +247,10 @@ pub enum Done {
     SignalSent,
     /// Redis commands were executed.
     KeysRan(Box<KeysRan>),
-    /// The setting for local checks is in force as of this reply's position.
+    /// The new setting for local checks, which nodes answer from their own state, applies from this
+    /// reply's position on.
     LocalChecksSet {
-        /// Whether the setting already had this value.
+        /// Whether the local checks were already configured as requested, so that nothing changed.
         already: bool,
     },
 }
@@ -248,15 +259,15 @@ pub enum Done {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The target does not exist, or its retention period has passed.
+    /// The requested item does not exist, or ended so long ago that it is no longer stored.
     NotFound,
     /// The target or one of its roots is revoked.
     Revoked(RevokedBy),
     /// The target has expired.
     Expired {
-        /// The end of the absolute lifetime.
+        /// When the absolute lifetime of the expired item ends or has ended.
         absolute: UnixMs,
-        /// The end of its idle lifetime.
+        /// When the idle lifetime of the expired item ends or has ended.
         idle: UnixMs,
     },
     /// The token belongs to another client.
@@ -269,8 +280,8 @@ pub enum Refusal {
         /// The generation of the family's newest token in this store.
         head: Generation,
     },
-    /// A spent token was presented again. The family is revoked, except in shadow mode or if the
-    /// token's key is compromised.
+    /// A spent token was presented again. The family is revoked, unless the tenant is in shadow
+    /// mode or the token's MAC key is marked as compromised.
     Reused(Reuse),
     /// The request is older than [`crate::limits::REQUEST_TTL`].
     StaleRequest,
@@ -281,7 +292,7 @@ pub enum Refusal {
         /// How long to wait before a retry.
         retry_after: DurationMs,
     },
-    /// The target already exists.
+    /// The item that the request tries to create already exists.
     AlreadyExists,
     /// The target has changed since the caller read it.
     VersionMismatch {
@@ -299,7 +310,7 @@ pub enum Refusal {
     },
     /// A value is not valid.
     Invalid {
-        /// The field, as in the API.
+        /// The name of the invalid field, as it is spelled in the API.
         field: Arc<str>,
         /// A description of the problem and its remedy.
         problem: Arc<str>,
@@ -328,10 +339,10 @@ pub enum Refusal {
         /// The maximum number of active families.
         max: u32,
     },
-    /// The session that the request wants to bind to has ended, or does not exist.
+    /// The request tried to bind something to a session that has ended or does not exist.
     SessionDead {
-        /// The cause of the session's end; `None` if the session does not exist, or its retention
-        /// has passed.
+        /// Why the session has ended. `None` if the session never existed, or ended so long ago
+        /// that it is no longer stored.
         by: Option<RevokedBy>,
     },
     /// Nothing was created, because the subject, client or another root is suspended.
@@ -405,7 +416,8 @@ impl From<Violation> for Refusal {
 pub struct RevokedBy {
     /// The kind of revocation.
     pub cause: RevocationCause,
-    /// Position of the revocation; 0 if a root expired.
+    /// The position of the revocation. It is 0 if nothing was explicitly revoked, and the login
+    /// ended because one of its roots, such as its session, expired.
     pub position: Position,
     /// The time of the revocation.
     pub at: UnixMs,
@@ -414,8 +426,9 @@ pub struct RevokedBy {
 }
 
 impl RevokedBy {
-    /// Converts the revocation to the refusal for a request that would create something under the
-    /// affected root: `Suspended` for a suspension, and otherwise `Revoked`.
+    /// Returns the refusal for a request that tries to create something under the revoked or
+    /// suspended root, such as a family for a suspended subject. The refusal is `Suspended` for a
+    /// suspension, and otherwise `Revoked`.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn refusal(self) -> Refusal {
@@ -429,7 +442,8 @@ impl RevokedBy {
         self.cause != RevocationCause::Suspension
     }
 
-    /// Returns whether the root expired rather than being revoked.
+    /// Returns whether the login ended because one of its roots, such as its session, expired, and
+    /// not because of an explicit revocation.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn is_expiry(&self) -> bool {
@@ -451,10 +465,11 @@ pub enum RevocationCause {
     Cutoff,
     /// The user must authenticate again (`RequireReauthentication`).
     Reauthentication,
-    /// The family was evicted by a newer family under a cap.
+    /// The family was revoked to make room for a newer family, because its subject had reached the
+    /// cap.
     Evicted,
-    /// The session was ended by `EndSession`. A family that is bound to a session also reports this
-    /// cause if the session ended in any other way.
+    /// For a session: the session was ended by `EndSession`. For a family: the session that the
+    /// family is bound to has ended, for any reason.
     Session,
     /// The target or one of its roots is suspended (`Suspend`) and can be resumed.
     Suspension,
@@ -471,13 +486,15 @@ pub enum RevocationCause {
 pub struct Reuse {
     /// How far the reused token is behind the family's newest token.
     pub class: ReuseClass,
-    /// The time since the token was rotated, if still known.
+    /// The time since the reused token was spent, or `None` if the family no longer stores that
+    /// time.
     pub age: Option<DurationMs>,
     /// The number of generations between the reused token and the newest token.
     pub generation_gap: u64,
     /// Whether the request came from the family's device; `None` if either device is unknown.
     pub same_device: Option<bool>,
-    /// Whether the request came from the last seen address; `None` if either address is unknown.
+    /// Whether the reused token came from the IP address from which the family was last used.
+    /// `None` if either address is unknown.
     pub same_ip: Option<bool>,
     /// Whether the reuse revoked the family. It is `false` in shadow mode, and if the token's MAC
     /// key is marked as compromised.
@@ -489,9 +506,10 @@ pub struct Reuse {
 pub enum ReuseClass {
     /// The direct predecessor of the newest token, presented after its grace period.
     Predecessor,
-    /// One of the last few predecessors, which the family still tracks.
+    /// The reused token is one of the family's last few spent tokens, whose details the family
+    /// still stores.
     Recent,
-    /// A token older than the predecessors that the family tracks.
+    /// The reused token is older than the last few spent tokens whose details the family stores.
     Ancestor,
 }
 
@@ -513,8 +531,8 @@ pub trait Replies {
     /// Returns whether the state machine should build replies.
     fn wants_replies(&self) -> bool;
 
-    /// Called on every node before the command at `index` of the entry is applied, so that the node
-    /// can identify a command that hangs.
+    /// Called on every node just before the log entry's command number `index` is applied. If
+    /// applying hangs, the node then knows which command is responsible.
     fn begin_command(&mut self, index: usize) {
         let _ = index;
     }
@@ -565,18 +583,18 @@ pub trait Replies {
 /// A security event. Events are deterministic, so all replicas raise the same events.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// Position of the command that raised it.
+    /// The position of the command that caused this event.
     pub position: Position,
     /// When it happened.
     pub at: UnixMs,
-    /// The tenant in which it happened.
+    /// The tenant in which the event happened.
     pub tenant: TenantId,
     /// The family concerned, if any.
     pub family: Option<FamilyId>,
     /// The type and details of the event.
     pub kind: EventKind,
-    /// Whether the subject's personal data is being erased. If so, logs of this event must omit the
-    /// subject.
+    /// Whether the personal data of the event's subject is being erased. If so, log lines about
+    /// this event must not name the subject.
     #[serde(skip)]
     pub erases: bool,
 }
@@ -589,7 +607,7 @@ pub enum EventKind {
     Reuse(Reuse),
     /// A client presented another client's token.
     ClientMismatch {
-        /// The client that presented it.
+        /// The OAuth client that presented a token which belongs to another client.
         presented: ClientId,
     },
     /// The caller did not prove possession of the key that the token is bound to.
@@ -602,12 +620,12 @@ pub enum EventKind {
         /// The generation of the family's newest token in this store.
         head: Generation,
     },
-    /// A spent token was presented within the grace period, but it is older than the
-    /// [`limits::RING_LEN`] predecessors that its family tracks.
+    /// A spent token was presented within its grace, but the family no longer stores the token's
+    /// details. A family stores them only for its last [`limits::RING_LEN`] spent tokens.
     OldTokenInGrace,
     /// A family was revoked.
     FamilyRevoked {
-        /// Why it is revoked.
+        /// Why the family was revoked.
         cause: RevocationCause,
     },
     /// A cutoff was created, or an existing cutoff was advanced to a later position.
@@ -636,7 +654,7 @@ pub enum EventKind {
     /// The number of stored families has exceeded the tenant's soft quota. The event is raised when
     /// the quota is crossed, and not for each further family.
     SoftQuota {
-        /// The number of family rows.
+        /// The number of families that the tenant has stored.
         kept: u64,
     },
     /// A session was ended.
@@ -680,10 +698,11 @@ pub enum EventKind {
     PredicateSwept {
         /// The predicate's id: its position.
         revocation: Position,
-        /// The result of the sweep.
+        /// The final counts of the rows that the predicate's sweep has visited and marked as
+        /// revoked.
         progress: SweepProgress,
     },
-    /// A sweep has listed in the feed which logins an earlier revocation had revoked.
+    /// A sweep has added to the revocation feed a list of logins that a past revocation ended.
     EndsReported,
     /// An event that is not a revocation is sent to the receivers.
     Signal(Box<Signal>),
@@ -694,7 +713,8 @@ pub enum EventKind {
 pub struct Page<Row, Key> {
     /// The rows of this page.
     pub rows: Vec<Row>,
-    /// The key after which the next page begins; `None` if this is the last page.
+    /// The pagination cursor: the next page begins after the row with this key. `None` if this is
+    /// the last page.
     pub next: Option<Key>,
 }
 
@@ -709,9 +729,9 @@ pub struct TenantView {
     pub version: u64,
     /// The id of the MAC key for new tokens.
     pub kid: Kid,
-    /// Keys marked as compromised.
+    /// The ids of the tenant's MAC keys that are marked as compromised.
     pub compromised: Vec<Kid>,
-    /// When it was created.
+    /// When the tenant was created.
     pub created_at: UnixMs,
     /// The counts of active logins, if the node has computed them.
     #[serde(default)]
@@ -728,7 +748,8 @@ pub struct ActiveLogins {
     /// The number of active families per OAuth client, in descending order, for at most
     /// [`crate::limits::COUNTED_CLIENTS_MAX`] clients.
     pub clients: Vec<(ClientId, u64)>,
-    /// The numbers are exact for the state at this position.
+    /// The position of the state in which the active logins were counted. The counts are exact as
+    /// of that position.
     pub position: Position,
     /// The time of the count. Logins that had expired by then are not included.
     pub at: UnixMs,

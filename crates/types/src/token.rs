@@ -47,7 +47,7 @@ pub fn opaque_digest(text: &str) -> Option<SecretDigest> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TokenError {
-    /// The text does not begin with the prefix.
+    /// The text does not begin with `jrt_`, the prefix of native tokens.
     #[error("not a native token: it does not begin with {PREFIX}")]
     Prefix,
     /// The text is too short or too long.
@@ -133,8 +133,8 @@ impl fmt::Debug for TokenText {
 pub struct NativeToken {
     /// The id of the MAC key.
     pub kid: Kid,
-    /// The [`tenant_tag`] of the token's tenant. It allows rejecting another tenant's token without
-    /// a lookup.
+    /// A short hash of the tenant's name: see [`tenant_tag`]. With this hash, a token that is
+    /// presented to the wrong tenant can be rejected without reading any row.
     pub tenant_tag: [u8; 4],
     /// The family that the token belongs to.
     pub family: FamilyId,
@@ -168,7 +168,7 @@ impl NativeToken {
             return Err(TokenError::Version { found: bytes[0] });
         }
 
-        // The offsets follow the layout at the top of this file.
+        // The byte offsets follow the token layout in this module's documentation.
         Ok(Self {
             kid: Kid(u16::from_be_bytes(first_bytes(&bytes[1..]))),
             tenant_tag: first_bytes(&bytes[3..]),
@@ -199,7 +199,8 @@ impl NativeToken {
         TokenText(text)
     }
 
-    /// Returns the parts that are sent to the store: everything except for the secret.
+    /// Returns the token's fields in the form that is sent to the store, where a digest replaces
+    /// the secret. Also returns the token's MAC.
     #[must_use]
     pub fn presented(&self) -> (PresentedToken, Mac) {
         let token = PresentedToken {

@@ -10,7 +10,7 @@ use prost_types::FileDescriptorProto;
 /// Generates a gRPC client, a server and a server trait for each service. The server and its trait
 /// omit the methods that are listed in `src/operation.rs`, because those are dispatched separately.
 pub struct GrpcGenerator {
-    /// The protobuf type names of the operations' requests.
+    /// The protobuf type names of the request messages of all API operations.
     operations: BTreeSet<String>,
 }
 

@@ -131,7 +131,8 @@ pub(crate) fn decode_write_outcome<T>(
     success_value: T,
 ) -> Result<WriteOutcome<T>, Violation> {
     let outcome = match refusal {
-        // Require a position, so that an empty message is not mistaken for a success.
+        // A response without a refusal counts as a success only if it has a position. Otherwise a
+        // completely empty message would be mistaken for a success.
         None if position == 0 => return Err(Violation::new("position", "is missing")),
         None => Ok(success_value),
         Some(pb) => Err(refusal::decode(pb)?),

@@ -23,7 +23,8 @@ pub fn describe_revocation(revoked_by: &RevokedBy, scope: Option<RevocationScope
 
 fn describe_cause(revoked_by: &RevokedBy, matching: Option<&Criteria>) -> &'static str {
     match revoked_by.cause {
-        // Position 0 means that a root has expired, rather than being revoked.
+        // Position 0 means that nothing was explicitly revoked: one of the login's roots, such as
+        // its session, has expired.
         _ if revoked_by.position.0 == 0 => "what it belongs to has expired",
         RevocationCause::Family => "the login was revoked",
         RevocationCause::Token => "its token was revoked, as apps do when their user logs out",

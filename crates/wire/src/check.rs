@@ -81,7 +81,7 @@ pub(crate) fn thumbprint(field: &str, text: &str) -> Result<Option<Arc<str>>, Vi
     }
 }
 
-/// Names and values, sorted by name.
+/// The attributes of a family or session, as pairs of name and value, sorted by name.
 pub type Attributes = Vec<(Arc<str>, Arc<str>)>;
 
 /// Decodes attributes, and sorts them by name.

@@ -31,8 +31,9 @@ pub struct Write {
     pub command: Command,
     /// The mac of the presented token. It must be verified before the command is proposed.
     pub mac: Option<Mac>,
-    /// For a transaction: the macs of the native tokens that its operations present, in the order
-    /// of [`jeton_types::command::Transact::parts`]. Empty for other operations.
+    /// For a transaction, one entry per operation, in the order of
+    /// [`jeton_types::command::Transact::parts`]. An entry holds the MAC of the native token that
+    /// the operation presents, if any. The list is empty if the command is not a transaction.
     pub part_macs: Vec<Option<Mac>>,
 }
 
@@ -48,9 +49,9 @@ impl Write {
         self
     }
 
-    /// Returns the tokens that the command presents, each with its MAC if it is native. For a
-    /// transaction, opaque tokens are omitted, because they may not exist until an earlier
-    /// operation of the transaction creates them.
+    /// Returns the refresh tokens that the command presents. Each native token comes with its MAC.
+    /// The opaque tokens of a transaction are omitted, because they may not exist yet: an earlier
+    /// operation of the same transaction may create them.
     pub fn presented_tokens(&self) -> impl Iterator<Item = (&Presented, Option<&Mac>)> {
         let (token, parts) = match &self.command.operation {
             Operation::Rotate(rotate) => (Some(&rotate.token), None),
@@ -89,14 +90,16 @@ pub struct Read {
 pub enum Consistency {
     /// The response reflects every write that any node acknowledged before the call.
     ///
-    /// If the cluster has local checks enabled, a token may still be reported as active while the
-    /// call that revokes it is in progress. To rule that out, use [`Self::Bounded`] with a zero
-    /// duration.
+    /// If the cluster has local checks enabled, nodes check tokens from their own state. A token
+    /// may then still be reported as active while the call that revokes it is in progress. To rule
+    /// that out, use [`Self::Bounded`] with a zero duration.
     #[default]
     Linearizable,
-    /// The response reflects at least this position.
+    /// The response reflects all writes up to and including this position, and possibly later
+    /// writes.
     AtLeast(Position),
-    /// The response is at most this stale, measured by monotonic clocks.
+    /// The response may lag behind the cluster's latest write by at most this duration, measured by
+    /// monotonic clocks.
     Bounded(Duration),
 }
 
@@ -140,9 +143,9 @@ pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option
     Ok((presented.into(), Some(decode_field("token.mac", token.mac)?)))
 }
 
-/// Decodes a token that was sent as text. Malformed text is treated as an unknown opaque token. The
-/// text comes from an OAuth client, so the caller should get a refusal, rather than an error that
-/// blames the caller's request.
+/// Decodes a refresh token that was sent as text. Malformed text is treated as an unknown opaque
+/// token, and so leads to a refusal instead of a validation error. The caller has only forwarded
+/// the text from an OAuth client, so its request is not at fault.
 fn decode_token_text(token: &v1::PresentedToken) -> Result<(Presented, Option<Mac>), Violation> {
     let text = &*token.text;
     let text_only = v1::PresentedToken { text: text.to_owned(), ..v1::PresentedToken::default() };
@@ -162,8 +165,8 @@ fn decode_token_text(token: &v1::PresentedToken) -> Result<(Presented, Option<Ma
             let (token, mac) = native.presented();
             (token.into(), Some(mac))
         }
-        // Treat the text as an opaque token. If its length is invalid, use the all-zero digest,
-        // which matches no issued token.
+        // The text is not a native token, so treat it as an opaque token. If it is too short or too
+        // long for that, use the all-zero digest, which matches no issued token.
         Err(_) => (Presented::Opaque(opaque_digest(text).unwrap_or(SecretDigest([0; 16]))), None),
     })
 }

@@ -32,7 +32,8 @@ impl<'a> Header<'a> {
         Self { mac, ..self }
     }
 
-    /// For a transaction: adds the macs of the native tokens that its operations present.
+    /// Adds the MACs of the native tokens that a transaction's operations present, with one entry
+    /// per operation.
     #[must_use]
     pub fn part_macs(self, part_macs: &'a [Option<Mac>]) -> Self {
         Self { part_macs, ..self }

@@ -41,7 +41,8 @@ pub mod reason {
     pub const NOT_FRESH_ENOUGH: &str = "NOT_FRESH_ENOUGH";
     /// The request exceeds the tenant's rotation limit.
     pub const RATE_LIMITED: &str = "RATE_LIMITED";
-    /// The tenant already has the maximum number of pending sweeps. The oldest must finish first.
+    /// The tenant has the maximum number of predicates whose sweep is unfinished. A new predicate
+    /// is accepted once the oldest sweep has finished.
     pub const SWEEPS_PENDING: &str = "SWEEPS_PENDING";
     /// Too many requests are waiting. The node, or the client, accepts no more for now.
     pub const OVERLOADED: &str = "OVERLOADED";
@@ -49,7 +50,8 @@ pub mod reason {
     pub const DISK_FULL: &str = "DISK_FULL";
     /// The request exceeds the size limit of a command.
     pub const TOO_LARGE: &str = "TOO_LARGE";
-    /// The node has not started yet: it waits for its cluster, or recovers.
+    /// The node can't serve requests yet, because it is still waiting for its cluster or recovering
+    /// its state.
     pub const NOT_STARTED: &str = "NOT_STARTED";
     /// The node is not in the cluster that the caller expects. Use another node.
     pub const OTHER_CLUSTER: &str = "OTHER_CLUSTER";
@@ -76,9 +78,11 @@ pub mod reason {
     pub const LIMIT_REACHED: &str = "LIMIT_REACHED";
     /// The store refused the request.
     pub const REFUSED: &str = "REFUSED";
-    /// The feed position to resume from was compacted. Start again from a snapshot.
+    /// The revocation feed no longer contains the position from which the watcher wants to resume.
+    /// The watcher must start again from a snapshot.
     pub const COMPACTED: &str = "COMPACTED";
-    /// The feed position belongs to another cluster.
+    /// The position from which a watcher wants to resume the revocation feed comes from another
+    /// cluster.
     pub const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
     /// A watcher received its events too slowly and was disconnected.
     pub const SLOW_CONSUMER: &str = "SLOW_CONSUMER";

@@ -23,15 +23,18 @@ use crate::pb::v1;
 pub(crate) trait Wire<P>: Sized {
     fn to_wire(&self) -> P;
 
+    /// Decodes a value from its protobuf representation.
+    ///
     /// # Errors
-    /// Returns a [`Violation`] whose field path is relative to this value.
+    /// Returns a [`Violation`] if `pb` is invalid. The violation's field path is relative to `pb`,
+    /// and not to the whole request.
     fn from_wire(pb: P) -> Result<Self, Violation>;
 }
 
-/// Prepends `field` to the path of a violation, unless `field` is empty.
+/// Prepends `field` to the field path in `violation`, unless `field` is empty.
 ///
-/// A path that begins with `/` is not prefixed, and only loses the slash. Members of a `oneof` use
-/// this, because the name of the `oneof` is not part of their path.
+/// If the path begins with `/`, this function only removes the slash. The members of a protobuf
+/// `oneof` use such paths, so that the name of the `oneof` doesn't appear in their error messages.
 pub(crate) fn prefix_path(field: &str, violation: Violation) -> Violation {
     let path = match violation.field.as_bytes().first() {
         _ if field.is_empty() => return violation,
@@ -111,7 +114,8 @@ macro_rules! impl_numbers {
 }
 impl_numbers!(DurationMs, Fence, Generation, Position, UnixMs);
 
-/// Implements [`Wire`] for `Option<T>`, where an empty string or empty bytes represent `None`.
+/// Implements [`Wire`] for `Option<T>`, so that `None` is encoded as an empty protobuf string or
+/// empty bytes.
 macro_rules! unless_empty {
     ($($type:ty = $pb:ty),* $(,)?) => {$(
         impl Wire<$pb> for Option<$type> {
@@ -243,12 +247,13 @@ impl Wire<BTreeMap<String, String>> for check::Attributes {
     }
 }
 
-/// Converts text in a response without validating it. Only requests are validated.
+/// Decodes an optional text field of a response, and returns `None` if it is empty. Unlike text in
+/// a request, the text is not validated.
 pub(crate) fn stored_text(text: String) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text.into())
 }
 
-/// Converts attributes in a response without validating them. Only requests are validated.
+/// Decodes the attributes in a response. Unlike attributes in a request, they are not validated.
 pub(crate) fn stored_attributes(values: BTreeMap<String, String>) -> check::Attributes {
     values.into_iter().map(|(name, value)| (name.into(), value.into())).collect()
 }
@@ -306,7 +311,8 @@ impl Wire<(Option<u64>, bool)> for Option<Grace> {
     }
 }
 
-/// Implements [`Wire`] for lists. Lists whose order has no meaning are sorted when decoded.
+/// Implements [`Wire`] for `Vec`s. If the order of a list's elements has no meaning, add `sorted
+/// by`, so that decoding sorts the list.
 macro_rules! impl_lists {
     ($($type:ty = $pb:ty $(, sorted by $key:expr)?;)*) => {$(
         impl Wire<Vec<$pb>> for Vec<$type> {

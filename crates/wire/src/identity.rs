@@ -81,7 +81,8 @@ pub fn decode_keys(
     let keys = decode_keys.iter().enumerate().map(|(index, key)| {
         let invalid = |problem: &str| Violation::new(&format!("{field}[{index}]"), problem);
         let ends_at = key.ends_at_unix_ms.map(UnixMs);
-        // A new key has a hash and the number 0. An existing key has only its number.
+        // In a request, a new API key or client secret has the number 0 and a hash. An existing key
+        // is identified by its number, and has no hash.
         match (key.number, &key.sha256[..]) {
             (0, hash) => {
                 let hash = hash.try_into().map(KeyHash);

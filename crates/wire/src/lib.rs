@@ -57,7 +57,7 @@ pub mod signals;
 pub mod token;
 pub mod watch;
 
-// The table of all operations and the transactions that combine them.
+// The table of all API operations, and the conversions for transactions.
 pub mod operation;
 
 pub use check::Violation;

@@ -1,4 +1,5 @@
-//! Locks and single flights, with one file for each operation.
+//! Converts the messages of lock operations, including the operations with which a lock's holder
+//! shares a result with waiting callers (single flight). Each operation has its own file.
 
 pub mod acquire;
 pub mod r#await;

@@ -22,7 +22,8 @@ use crate::pb::v1::operation_result::Response;
 use crate::refusal;
 use crate::reply::internal_error;
 
-/// Re-exports each command type under the name of its operation, so that macros can find it.
+/// Re-exports each command type under the name of its API operation, so that macros can derive the
+/// type from the operation's name.
 mod command {
     pub(super) use jeton_types::command::Signal as SendSignal;
     pub(super) use jeton_types::command::*;
@@ -118,8 +119,8 @@ macro_rules! service {
     };
 }
 
-/// Returns the refusal in a response, if any. The first argument is the third column of
-/// `operations!`, which tells where the response stores a refusal.
+/// Returns the refusal in a response, if any. The first argument selects where this type of
+/// response stores its refusal, and comes from the third column of the `operations!` table.
 macro_rules! refusal_in {
     (field $response:ident) => {
         $response.refusal.as_ref()
@@ -136,8 +137,8 @@ macro_rules! refusal_in {
 }
 pub(crate) use refusal_in;
 
-/// Stores a refusal in a response. The first argument is the third column of `operations!`, which
-/// tells where the response stores a refusal.
+/// Stores a refusal in a response. The first argument selects where this type of response stores
+/// its refusal, and comes from the third column of the `operations!` table.
 macro_rules! set_refusal {
     (field $response:ident $refusal:ident) => { $response.refusal = Some($refusal) };
     (parts $response:ident $refusal:ident) => {
@@ -172,8 +173,8 @@ macro_rules! request_name {
 /// Decodes and validates a request, including the request id of a write or the consistency level of
 /// a read.
 macro_rules! decode_checked {
-    // `RevokeWhere` decodes the shared fields itself, because its dry run is a read without a
-    // request id.
+    // `RevokeWhere` can be a write or, as a dry run, a read without a request id. So its own module
+    // decodes the common request fields, such as the request id.
     (writes revocation revoke_where $request:ident) => {
         crate::revocation::revoke_where::decode_request($request)?
     };
@@ -262,7 +263,8 @@ macro_rules! table {
                 let label = match self {
                     $($(Self::$name => stringify!($label),)*)*
                 };
-                // Rust needs `r#` to use `await` as a name.
+                // The label is the name of the operation's module. `await` is a keyword, so its
+                // module is called `r#await`. Remove that prefix.
                 label.trim_start_matches("r#")
             }
 
@@ -385,7 +387,9 @@ macro_rules! table {
             }
         }
 
-        /// Builds the response to a refused operation. Mutations use only the position of `at`.
+        /// Builds the response to a refused operation. `at` holds a position and a maximum
+        /// staleness. The response to a read includes both, and the response to a write only the
+        /// position.
         ///
         /// # Errors
         /// Returns a [`Failure`] for refusals that [`crate::refusal`] maps to errors.

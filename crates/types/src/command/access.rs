@@ -15,7 +15,8 @@ pub struct TrackAccessToken {
     pub expires_at: Option<UnixMs>,
 }
 
-/// Identifies the entry of a token status list that publishes whether an access token is revoked.
+/// The location of an access token's revocation status: the URL of a token status list, and the
+/// token's index in that list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusPlace {
     /// URL of the list: `uri` in the token's `status_list`.
@@ -27,7 +28,8 @@ pub struct StatusPlace {
 /// The owned and validated form of [`Claims`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct AccessClaims {
-    /// The token's id (`jti` claim, RFC 7519 §4.1.7). It is checked only together with `client`.
+    /// The token's id (`jti` claim, RFC 7519 §4.1.7). A revocation by `jti` is detected only if
+    /// `client` is set, too.
     pub jti: Option<Jti>,
     /// The subject (`sub` claim).
     pub subject: Option<SubjectId>,
@@ -39,8 +41,8 @@ pub struct AccessClaims {
     pub session: Option<SessionId>,
     /// The refresh token family that the token was issued with.
     pub family: Option<FamilyId>,
-    /// The position that Jeton returned for the write, such as a rotation, after which the token
-    /// was issued (`jpos` claim).
+    /// The token's `jpos` claim. It holds the position that Jeton returned for the rotation, or
+    /// other write, that led to this access token.
     pub position: Option<Position>,
     /// The time of issue (`iat` claim), in Unix milliseconds.
     pub issued_at: Option<UnixMs>,
@@ -67,7 +69,8 @@ impl AccessClaims {
 /// because a revocation can't match a claim that is `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Claims<'a> {
-    /// The token's id (`jti` claim). It is checked only together with `client`.
+    /// The token's id (`jti` claim). A revocation by `jti` is detected only if `client` is set,
+    /// too.
     pub jti: Option<&'a str>,
     /// The subject (`sub` claim).
     pub subject: Option<&'a str>,
@@ -79,8 +82,8 @@ pub struct Claims<'a> {
     pub session: Option<&'a str>,
     /// The refresh token family that the token was issued with.
     pub family: Option<FamilyId>,
-    /// The position that Jeton returned for the write, such as a rotation, after which the token
-    /// was issued (`jpos` claim).
+    /// The token's `jpos` claim. It holds the position that Jeton returned for the rotation, or
+    /// other write, that led to this access token.
     pub position: Option<Position>,
     /// The time of issue (`iat` claim), in Unix milliseconds.
     pub issued_at: Option<UnixMs>,

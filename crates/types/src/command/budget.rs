@@ -29,26 +29,27 @@ impl Operation {
             | Self::EraseSubject(_) => Work::STEP,
 
             // These operations are refused if they exhaust the budget, and then change nothing.
-            // Redis commands are also charged for collection elements and pattern matching. A
-            // transaction checks the budget after each comparison and operation. A creation checks
-            // it after each family that its cap counts, and a lookup after each record.
+            // Besides rows, Redis commands are charged for collection elements and pattern
+            // matching. `Transact` checks the budget after each comparison and operation.
+            // `CreateFamily` checks it after each family that counts towards the cap, and
+            // `LookUpRecord` after each record.
             Self::RunKeys(_)
             | Self::Transact(_)
             | Self::CreateFamily(_)
             | Self::LookUpRecord(_)
-            // Revocations are never refused because of their cost. Each one writes one cutoff, and
-            // loads at most twice `EXCEPTIONS_MAX` logins. It lists the revoked logins for event
-            // streams only until the budget is exhausted.
+            // These revocations are never refused because of their cost. Each writes one cutoff,
+            // and loads at most 2 × `EXCEPTIONS_MAX` logins. Each also lists the revoked logins for
+            // event streams, but stops listing when the budget is exhausted.
             | Self::RevokeWhere(_)
             | Self::RequireReauthentication(_)
             // These operations may revoke a grant, which has at most `GRANT_FAMILIES_MAX` families.
-            // They rewrite the families' rows until the budget is exhausted, and only emit events
-            // for the remaining families.
+            // They mark the families' rows as revoked until the budget is exhausted. For the
+            // remaining families, they emit revocation events without rewriting the rows.
             | Self::RevokeGrant(_)
             | Self::Consume(_)
-            // These operations load one login and rewrite its row. For opaque tokens, they also
-            // handle two generations of at most `ALIASES_MAX` digests. Ending a session lists up to
-            // `NOTIFIED_CLIENTS_MAX` clients.
+            // These operations load one login and rewrite its row. For a family of opaque tokens,
+            // they also process the token digests of two generations, at most `ALIASES_MAX` digests
+            // per generation. Ending a session lists up to `NOTIFIED_CLIENTS_MAX` clients.
             | Self::Rotate(_)
             | Self::Touch(_)
             | Self::UpdateFamily(_)
@@ -73,16 +74,16 @@ impl Operation {
             | Self::SendSignal(_)
             | Self::AcknowledgeEvents(_)
             | Self::DigestAt
-            // These operations touch one lock, or up to `RENEW_LEASES_MAX` locks for a renewal.
-            // Handing a lock to the next waiter skips the waiters that have timed out since the
-            // last `ExpireLeases`, of which there are at most `LOCK_WAITERS_MAX`.
+            // These operations touch one lock, or up to `RENEW_LEASES_MAX` locks for a renewal. To
+            // hand a lock to the next waiter, they must skip all waiters that have timed out since
+            // the last `ExpireLeases`. A lock has at most `LOCK_WAITERS_MAX` waiters.
             | Self::Acquire(_)
             | Self::Renew(_)
             | Self::Release(_)
             | Self::Publish(_)
             | Self::Withdraw(_)
-            // These operations change settings. Each reads at most all rows of one kind, and the
-            // number of those rows is limited.
+            // These operations change settings. In the worst case, such an operation reads all rows
+            // of one kind, such as all tenants, and the number of those rows is limited.
             | Self::CreateTenant(_)
             | Self::SetTenant(_)
             | Self::RotateTenantKey(_)

@@ -40,7 +40,8 @@ impl Violation {
     /// from the description, which all size checks phrase the same way.
     #[must_use]
     pub fn is_too_large(&self) -> bool {
-        // A size violation reads like "has 300 bytes: the limit is 256".
+        // Recognize a size violation by the wording of its description, such as "has 300 bytes: the
+        // limit is 256".
         let units = ["bytes", "entries", "keys"];
         self.description.split_once(": ").is_some_and(|(actual, advice)| {
             let mentions_limit = ["the limit is ", "give 1 to ", "send 1 to "]
@@ -88,7 +89,8 @@ impl Operation {
             Self::SetIssuer(command) => command.check(),
             Self::SetStream(command) => command.check(),
             Self::SendSignal(command) => command.check(),
-            // These operations can only be validated against the state.
+            // These operations have no fields that can be validated without reading the stored
+            // state.
             Self::RotateTenantKey(_)
             | Self::MarkKeyCompromised(_)
             | Self::Touch(_)

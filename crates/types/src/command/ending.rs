@@ -6,7 +6,7 @@
 //! | this class and stronger ones | consequence |
 //! |---|---|
 //! | [`Ending::Use`] | an operator who skips the command is warned |
-//! | [`Ending::Removal`] | no success is reported while an older cluster is detected, too |
+//! | [`Ending::Removal`] | applied, but not confirmed, while a rival older cluster is detected |
 //! | [`Ending::Revocation`] | the command comes first in every queue, also on a full disk |
 //!
 //! If a command invalidates something that nodes check locally, its reply is delayed until no local
@@ -22,16 +22,16 @@ pub enum Ending {
     /// The operation takes no access away: it only adds or restores something, or it is maintenance
     /// that the nodes repeat automatically.
     Nothing,
-    /// The operation uses something up, such as a token or a code, or may revoke something as a
-    /// side effect.
+    /// The operation spends a single-use item, such as a refresh token or an authorization code, or
+    /// it may revoke a login as a side effect.
     Use,
-    /// The operation replaces data or rules. An app may log a user out that way, but usually
-    /// doesn't.
+    /// The operation overwrites stored data or settings. Overwriting can log a user out, for
+    /// example by emptying a web session, but usually doesn't.
     Overwrite,
     /// The operation removes something, such as a record or an identity, and the caller relies on
     /// it being gone.
     Removal,
-    /// The operation only revokes, and is cheap.
+    /// The operation's only purpose is to revoke access, and applying it takes little work.
     Revocation,
 }
 
@@ -39,14 +39,16 @@ pub enum Ending {
 /// state without a quorum.
 #[derive(Clone, Copy)]
 pub enum LocalImpact<'a> {
-    /// The operation never affects local checks.
+    /// The operation never changes the result of a check that a node answers from its own state.
     Never,
-    /// The operation always affects local checks.
+    /// Whatever its reply, the operation may change the result of checks that nodes answer from
+    /// their own state.
     Always,
-    /// The operation affects local checks only if they cover this record kind.
+    /// The operation changes records of this kind. It matters to local checks only if nodes are
+    /// configured to read this record kind from their own state.
     Records(&'a RecordKind),
-    /// The effect depends on the outcome, so the operation's reply must be inspected. For example,
-    /// a rotation revokes its family only if it detects reuse.
+    /// Only the operation's reply shows whether it has invalidated something that nodes check from
+    /// their own state. For example, a rotation revokes its family only if it detects reuse.
     ByReply,
 }
 
@@ -57,14 +59,16 @@ impl Operation {
         self.classify().0
     }
 
-    /// Returns whether the operation's class is [`Ending::Revocation`]. A transaction never has
-    /// that class, so this method skips the cloning of parts that classifying a transaction needs.
+    /// Returns whether [`Self::ending`] is [`Ending::Revocation`]. For a transaction, that is never
+    /// true, so this method avoids the cost of cloning and classifying the transaction's
+    /// operations.
     #[must_use]
     pub fn is_revocation(&self) -> bool {
         !matches!(self, Self::Transact(_)) && self.ending() == Ending::Revocation
     }
 
-    /// Returns the operation's [`Ending`] class, and its effect on local checks.
+    /// Returns how the operation can take access away ([`Ending`]), and whether it can change the
+    /// result of checks that nodes answer from their own state.
     pub fn classify(&self) -> (Ending, LocalImpact<'_>) {
         use Ending::{Nothing, Overwrite, Removal, Revocation, Use};
         use LocalImpact::{Always, ByReply, Never, Records};
@@ -89,7 +93,8 @@ impl Operation {
             Self::DeleteRecord(delete) => (Removal, Records(&delete.kind)),
             Self::DeleteRecords(delete) => (Removal, Records(&delete.kind)),
 
-            // Reusing a name writes a cutoff that revokes the tokens of the deleted tenant.
+            // Creating a tenant under the name of a deleted tenant writes a cutoff, which revokes
+            // the deleted tenant's tokens.
             Self::CreateTenant(create) if create.reuse_name => (Overwrite, Always),
             Self::SetTenant(_)
             | Self::SetRecordKind(_)
@@ -118,9 +123,10 @@ impl Operation {
                 let strongest = transact.parts().map(Part::ending).max().unwrap_or(Nothing);
                 let has_rotation = transact.parts().any(|part| matches!(part, Part::Rotate(_)));
 
-                // A transaction takes the class of its strongest part, but at most `Removal`. A
-                // deletion next to a rotation only removes the access token that the refresh
-                // replaces, so it counts as `Overwrite`.
+                // A transaction gets the strongest `Ending` among its operations, but at most
+                // `Removal`. A transaction with a rotation and no revocation gets at most
+                // `Overwrite`, because a deletion in it only removes the access token that the
+                // refresh replaces.
                 let ceiling =
                     if has_rotation && strongest < Revocation { Overwrite } else { Removal };
                 (strongest.min(ceiling), ByReply)

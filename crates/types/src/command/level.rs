@@ -1,6 +1,7 @@
-//! Levels, and the level that each operation needs.
+//! Defines the cluster levels, and the lowest level that each operation needs.
 //!
-//! No match here has a wildcard arm: a new operation doesn't compile until it names its level.
+//! The `match` expressions here have no wildcard arm, so a new operation doesn't compile until it
+//! is assigned a level.
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
@@ -11,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::admin::identity::Role;
 use super::{Grace, Operation, Part};
 
-/// A version of the stored data and commands. A release can read and apply all levels up to its
-/// own.
+/// A version number for the formats of stored data and commands. Each release supports all levels
+/// up to a certain maximum.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -22,141 +23,172 @@ impl Level {
     /// The initial level. It applies to releases from before levels existed, and to any state that
     /// stores no level.
     pub const FIRST: Self = Self(0);
-    /// The current level is itself stored, in a row of the state and in the markers of state files.
+    /// From this level on, the cluster stores its current level, both in a row of the state and in
+    /// the metadata (markers) of its state files.
     pub const OF_LEVELS: Self = Self(1);
-    /// Jumps of the cluster's clock are recorded, and can be undone.
+    /// From this level on, jumps of the cluster's clock are recorded, and can be undone.
     pub const OF_CLOCK: Self = Self(2);
-    /// A grace window may last until the successor is used.
+    /// From this level on, a spent token's grace can be configured to last until its successor is
+    /// first used.
     pub const OF_AWAITED_USE: Self = Self(3);
-    /// Caller identities, and the names in members' certificates, are stored.
+    /// From this level on, the cluster stores caller identities, and the names that the members'
+    /// TLS certificates must contain.
     pub const OF_IDENTITIES: Self = Self(4);
-    /// Records and families can belong to a grant, and a family can have a parent family. A
-    /// consumed record may keep its value. Several stored structures gain fields.
+    /// From this level on, records and families can belong to a grant, a family can have a parent
+    /// family, and a consumed record may keep its value. Several stored structures also have
+    /// additional fields.
     pub const OF_GRANTS: Self = Self(5);
-    /// The progress of audit logs is stored.
+    /// From this level on, the cluster stores the sequence number and MAC of the latest line in
+    /// each node's audit log.
     pub const OF_AUDIT: Self = Self(6);
-    /// OAuth clients are stored, and subjects can be erased.
+    /// From this level on, the cluster stores OAuth clients, and can erase a subject's personal
+    /// data.
     pub const OF_OAUTH_CLIENTS: Self = Self(7);
-    /// Revocations are sent to receivers: issuers, streams, status lists and signals.
+    /// From this level on, the cluster can send revocations to receivers. The level adds issuers,
+    /// event streams, token status lists, and events other than revocations (signals).
     pub const OF_SIGNALS: Self = Self(8);
-    /// Stored structures use an encoding that allows adding fields. A change to a record can be
-    /// made conditional on the position at which the record was created.
+    /// From this level on, stored structures use an encoding that allows adding fields. Also, a
+    /// change to a record can be made conditional on the position at which the record was created.
     pub const OF_CREATED: Self = Self(9);
-    /// Keys of the Redis protocol are stored, and identities may have the role `support`.
+    /// From this level on, the cluster stores Redis keys, and identities may have the role
+    /// `support`.
     pub const OF_KEYS: Self = Self(10);
-    /// Status lists assign their indexes to tokens in a secret order. Streams may identify subjects
-    /// in the `opaque` format.
+    /// From this level on, status lists assign indexes to access tokens in a secret order. Also,
+    /// event streams may identify users in the `opaque` subject format of Shared Signals.
     pub const OF_SHUFFLED_LISTS: Self = Self(11);
-    /// A revoked login can no longer become active again. Before this level, that could happen
-    /// through a later revocation, an interrupted erasure, or a session that had already expired.
+    /// From this level on, a revoked login never becomes active again. At lower levels, a login
+    /// could be reactivated as a side effect of a later revocation, of an interrupted erasure, or
+    /// of a session that had already expired.
     pub const OF_LASTING_REVOCATIONS: Self = Self(12);
 
-    /// The level of release 0.3.0. Each feature of that release has an alias of this constant
-    /// below. Code should use the feature's alias, and not this constant.
+    /// The level of release 0.3.0. Each feature of that release has its own constant with this
+    /// value, such as [`Self::OF_BUDGETS`]. Code should use the feature's constant.
     pub const RELEASE_0_3: Self = Self(13);
-    /// The work of commands and entries has a budget.
+    /// From this level on, a budget limits the work that one command or one log entry may cause.
     pub const OF_BUDGETS: Self = Self::RELEASE_0_3;
-    /// An imported token carries its time of issue. The revocation of an unknown token is stored,
-    /// so that it still applies if the token is imported later.
+    /// From this level on, a token that is imported from another store carries its issue time.
+    /// Also, the revocation of an unknown token is stored, so that the revocation still applies if
+    /// the token is imported later.
     pub const OF_ISSUE_TIMES: Self = Self::RELEASE_0_3;
-    /// Tenants can be deleted.
+    /// From this level on, tenants can be deleted.
     pub const OF_TENANT_DELETION: Self = Self::RELEASE_0_3;
-    /// Nodes may check tokens and sessions locally.
+    /// From this level on, nodes can be configured to check tokens and sessions from their own
+    /// state, without contacting a quorum.
     pub const OF_LOCAL_CHECKS: Self = Self::RELEASE_0_3;
-    /// Until a jump of the clock is confirmed, it doesn't cause revocations to expire, or cached
-    /// replies and records to be discarded.
+    /// From this level on, a forward jump of the cluster's clock is not trusted at once. Until the
+    /// jump is confirmed, it doesn't make revocations expire, and doesn't cause cached replies or
+    /// records to be discarded.
     pub const OF_DOUBTED_JUMPS: Self = Self::RELEASE_0_3;
-    /// Rows record how their expiry was set, so that setting the clock back corrects exactly the
-    /// expiry times that the jump has moved.
+    /// From this level on, each row records how its expiry time was set. Undoing a clock jump can
+    /// then correct exactly those expiry times that the jump has shifted.
     pub const OF_EXACT_CLOCK_CORRECTION: Self = Self::RELEASE_0_3;
-    /// Rows are indexed by their subject, and an erasure finds all of them through that index.
+    /// From this level on, rows are indexed by their subject, and an erasure uses that index to
+    /// find all of a subject's rows.
     pub const OF_SUBJECT_INDEX: Self = Self::RELEASE_0_3;
-    /// Erasing a suspended subject doesn't lift the suspension.
+    /// From this level on, a suspended subject stays suspended when its personal data is erased.
     pub const OF_LASTING_SUSPENSIONS: Self = Self::RELEASE_0_3;
-    /// If an authorization code is replayed before its family has been created, the creation is
-    /// refused.
+    /// From this level on, if a consumed authorization code is presented again before a family has
+    /// been created from it, that family can no longer be created.
     pub const OF_REPLAYED_CODES: Self = Self::RELEASE_0_3;
-    /// The revocation feed also reports the revocation of a login that had already ended
-    /// indirectly, for example by a device cutoff. Clients' views may not have seen the indirect
-    /// end.
+    /// From this level on, the revocation feed reports a login's revocation even if the login had
+    /// already ended indirectly, for example through a cutoff of its device. The report is needed
+    /// because a resource server's view may not know about the indirect revocation.
     pub const OF_INDIRECT_ENDS: Self = Self::RELEASE_0_3;
-    /// The rows of families have a shorter encoding.
+    /// From this level on, families are stored in a more compact encoding.
     pub const OF_BRIEF_FAMILIES: Self = Self::RELEASE_0_3;
-    /// A family remembers the request ids of all its recent rotations.
+    /// From this level on, a family remembers the request ids of all its recent rotations, so that
+    /// it recognizes delayed retries.
     pub const OF_ROTATION_TRAILS: Self = Self::RELEASE_0_3;
-    /// A cutoff is in force as long as its row exists, and a tenant-wide cutoff is permanent.
+    /// From this level on, a cutoff applies for as long as its row is stored, and a cutoff of a
+    /// whole tenant never expires.
     pub const OF_LASTING_CUTOFFS: Self = Self::RELEASE_0_3;
-    /// When a cutoff is replaced by a later one, the earlier cutoff is kept in a separate row.
+    /// From this level on, when a new cutoff replaces an older cutoff with the same criteria, the
+    /// older cutoff is kept in a separate row.
     pub const OF_REPLACED_CUTOFFS: Self = Self::RELEASE_0_3;
-    /// A login can't be exempted from a revocation if an earlier cutoff already covers it, or if
-    /// one of its ancestor families is revoked.
+    /// From this level on, a revocation's list of exceptions can't spare a login that an earlier
+    /// cutoff has already revoked, or a login with a revoked ancestor family.
     pub const OF_STRICT_EXCEPTIONS: Self = Self::RELEASE_0_3;
-    /// A record whose only root is a session ends with that session, even if the session ended
-    /// indirectly.
+    /// From this level on, a record that belongs to a session but names no subject is suspended
+    /// whenever that session is suspended, for example through the session's subject.
     pub const OF_SESSION_ROOTS: Self = Self::RELEASE_0_3;
-    /// Revocations still apply to an access token after the rows of its family or session have been
-    /// removed.
+    /// From this level on, a revoked access token stays revoked after the rows of its family or
+    /// session have been removed.
     pub const OF_OUTLIVING_TOKENS: Self = Self::RELEASE_0_3;
-    /// Restoring a backup can invalidate the records of a tenant.
+    /// From this level on, restoring a backup can revoke a tenant's records.
     pub const OF_RESTORED_RECORDS: Self = Self::RELEASE_0_3;
-    /// Large Redis collections are stored in pages, and can be scanned and combined.
+    /// From this level on, a large Redis collection is stored in several rows (pages). The level
+    /// also adds commands that scan collections with a cursor, and that combine sorted sets.
     pub const OF_PAGED_COLLECTIONS: Self = Self::RELEASE_0_3;
-    /// The fields of a Redis hash can expire.
+    /// From this level on, individual fields of a Redis hash can expire.
     pub const OF_FIELD_LIFETIMES: Self = Self::RELEASE_0_3;
-    /// Redis keys may have long names.
+    /// From this level on, Redis key names may be longer than
+    /// [`crate::limits::KEY_SHORT_NAME_BYTES`].
     pub const OF_LONG_KEY_NAMES: Self = Self::RELEASE_0_3;
-    /// Redis messages are published through the log, and the sweep visits expired keys soon enough
-    /// to report them.
+    /// From this level on, Redis pub/sub messages are replicated through the Raft log. Also, the
+    /// sweep visits expired Redis keys promptly, so that subscribers can be notified of the expiry.
     pub const OF_PUBLISH: Self = Self::RELEASE_0_3;
-    /// Lua scripts are stored in a database of their own.
+    /// From this level on, a tenant's Lua scripts are stored in a separate Redis database.
     pub const OF_STORED_SCRIPTS: Self = Self::RELEASE_0_3;
-    /// The state machine uses owner rules to determine the subject that owns a Redis key, and
-    /// remembers which Redis sessions have ended.
+    /// From this level on, the state machine applies the `redis_subjects` rules to find the subject
+    /// that owns a Redis key. It also remembers which web sessions in Redis keys have ended.
     pub const OF_OWNER_RULES: Self = Self::RELEASE_0_3;
-    /// A stream records whether its receiver has changed the URL to which events are delivered.
+    /// From this level on, a stream records whether its receiver has changed the URL to which
+    /// events are delivered.
     pub const OF_REDIRECTED_STREAMS: Self = Self::RELEASE_0_3;
-    /// Members serve the reports that the console displays.
+    /// From this level on, every member can answer requests for the reports that the console
+    /// displays.
     pub const OF_MEMBER_REPORTS: Self = Self::RELEASE_0_3;
 
-    /// The level of release 0.4.0. Each rule or kind of row that is new in that release has an
-    /// alias of this constant below.
+    /// The level of release 0.4.0. Each behaviour or row kind that is new in that release has its
+    /// own constant with this value, such as [`Self::OF_LOGIN_KINDS`].
     pub const RELEASE_0_4: Self = Self(14);
-    /// A new tenant can reuse the name of a deleted tenant. A cutoff keeps the deleted tenant's
-    /// tokens revoked.
+    /// From this level on, a new tenant can reuse the name of a deleted tenant. A cutoff keeps the
+    /// deleted tenant's tokens revoked.
     pub const OF_REUSED_TENANT_NAMES: Self = Self::RELEASE_0_4;
-    /// The revocation feed also reports logins that are revoked through their device, an ancestor
-    /// family or the tenant. The feed is retained for receivers that are offline.
+    /// From this level on, the revocation feed also reports logins that end because their device,
+    /// an ancestor family or their tenant was revoked. Also, feed entries are retained for
+    /// receivers that are offline.
     pub const OF_COMPLETE_FEED: Self = Self::RELEASE_0_4;
-    /// A predicate also prevents the creation of a matching family from an authorization code that
-    /// is older than the predicate.
+    /// From this level on, an authorization code that was issued before a predicate can't be used
+    /// to create a family that matches the predicate.
     pub const OF_PREDICATES_ON_CODES: Self = Self::RELEASE_0_4;
-    /// All users can be logged out, and a kind of records can declare whether it holds logins.
+    /// From this level on, one revocation can log out all users of a tenant, and each record kind
+    /// can declare whether its records are logins.
     pub const OF_LOGIN_KINDS: Self = Self::RELEASE_0_4;
-    /// A suspension doesn't prevent a transaction from storing a tombstone record.
+    /// From this level on, a transaction may store an empty record and immediately consume it, even
+    /// during a suspension. The resulting tombstone keeps a request that is still running from
+    /// saving the record again.
     pub const OF_SUSPENDED_TOMBSTONES: Self = Self::RELEASE_0_4;
-    /// After an app has logged out a Redis session, or the session has expired, further writes to
-    /// its key can be blocked.
+    /// From this level on, the cluster can block further writes to the Redis key of a web session,
+    /// once the app has logged the session out or the session has expired.
     pub const OF_CLOSED_NAMES: Self = Self::RELEASE_0_4;
-    /// `JETON.ADOPT` can register a Redis session that began in another store, or before owner
-    /// rules were configured.
+    /// From this level on, the command `JETON.ADOPT` can assign an existing Redis session to its
+    /// user. It is meant for sessions that began in another store, or before `redis_subjects` was
+    /// configured.
     pub const OF_ADOPTED_KEYS: Self = Self::RELEASE_0_4;
-    /// Every Redis command that deletes keys also deletes a session's key while a suspension hides
-    /// it, so that the session doesn't reappear when the suspension is lifted.
+    /// From this level on, every Redis command that deletes keys also works on a session key that a
+    /// suspension currently hides. The deleted session therefore doesn't reappear when the
+    /// suspension is lifted.
     pub const OF_HIDDEN_KEY_DELETION: Self = Self::RELEASE_0_4;
-    /// A single-use proof (`SeenOnce`) can carry its time of issue. A cluster that was restored
-    /// from a backup uses that time to recognize proofs that were issued after the restore.
+    /// From this level on, a single-use proof (`SeenOnce`) can carry its issue time. A cluster that
+    /// was restored from a backup uses that time to recognize proofs that were issued after the
+    /// restore.
     pub const OF_PROOF_TIMES: Self = Self::RELEASE_0_4;
-    /// Access tokens that were issued before the cluster was formed are denied.
+    /// From this level on, a cluster denies access tokens that were issued before the cluster was
+    /// created.
     pub const OF_FORMING_TIME: Self = Self::RELEASE_0_4;
-    /// Revoked `jti`s, the ids of used proofs, and the revocation feed survive a forward jump of
-    /// the clock, provided that the jump is undone within a day.
+    /// From this level on, a wrong forward jump of the cluster's clock doesn't discard revoked
+    /// `jti`s, the ids of used one-time proofs, or the revocation feed, provided that the jump is
+    /// undone within a day.
     pub const OF_LATE_CLOCK_CORRECTION: Self = Self::RELEASE_0_4;
-    /// Outages and suspensions are recorded, and their duration doesn't count towards a token's
-    /// grace period.
+    /// From this level on, the cluster records outages and suspensions, and their duration doesn't
+    /// count towards a spent token's grace.
     pub const OF_INTERRUPTED_GRACE: Self = Self::RELEASE_0_4;
-    /// A tenant's default grace may last until the successor is used.
+    /// From this level on, a tenant's default grace can be configured to last until the spent
+    /// token's successor is first used.
     pub const OF_DEFAULT_AWAITED_USE: Self = Self::RELEASE_0_4;
-    /// A revocation by IP address also matches addresses that were stored with a port number.
+    /// From this level on, a revocation by IP address also matches addresses that were stored with
+    /// a port number.
     pub const OF_IGNORED_PORTS: Self = Self::RELEASE_0_4;
 
     /// The highest level that this release supports.
@@ -174,8 +206,9 @@ impl Level {
 }
 
 impl Operation {
-    /// Returns the lowest level that supports this operation. Newer fields may need a higher level:
-    /// see `jeton_core::codec::CommandRequirements`.
+    /// Returns the lowest cluster level that supports this operation. If the operation sets fields
+    /// that were added in a later release, it may need a higher level: see
+    /// `jeton_core::codec::CommandRequirements`.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
@@ -237,7 +270,7 @@ impl Operation {
 }
 
 impl Part {
-    /// Returns the lowest level that supports this part of a transaction.
+    /// Returns the lowest cluster level that supports this operation inside a transaction.
     fn level(&self) -> Level {
         match self {
             Self::UpdateRecord(_) => Level::OF_GRANTS,

@@ -66,8 +66,9 @@ pub struct Withdraw {
     pub lock: LockName,
     /// The request id of the [`Operation::Acquire`] to cancel.
     pub acquire: RequestId,
-    /// If set, the acquire is cancelled only if it has not been retried since this position. A node
-    /// sets this when its caller disconnects, because the caller may have retried through another
-    /// node. `None` means that the caller itself has cancelled the request.
+    /// If set, the `Acquire` is cancelled only if it has not been retried since this position. A
+    /// node sets this field when it cancels the `Acquire` of a disconnected caller, who may have
+    /// retried through another node. The field is `None` if the caller itself cancels the
+    /// `Acquire`.
     pub asked: Option<Position>,
 }

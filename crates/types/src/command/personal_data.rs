@@ -8,13 +8,15 @@ use crate::ids::{SubjectId, TenantId};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Place")]
 pub struct SubjectCursor {
-    /// The scan visits several sources of rows one after another. This is the index of the current
-    /// source.
+    /// The index of the group of rows that is being scanned. The scan of a subject's data visits
+    /// several such groups (sources) in a fixed order.
     pub source: u8,
-    /// The last key that was visited in the current source. `None` at the start of the source.
+    /// The key of the last row that the scan visited in the group of rows `source`, or `None` if
+    /// the scan is at the start of that group.
     pub after: Option<Vec<u8>>,
-    /// If the scan stopped partway through the records of the next family or session, the last
-    /// index entry that it visited among those records.
+    /// The scan also visits the records that belong to each family or session. If it stopped
+    /// partway through the records of the family or session that follows `after`, this field holds
+    /// the index entry of the last visited record.
     pub after_record: Option<Vec<u8>>,
 }
 
@@ -25,15 +27,15 @@ pub struct EraseSubject {
     pub tenant: TenantId,
     /// The subject to erase.
     pub subject: SubjectId,
-    /// The cursor to resume from. `None` starts the erasure and revokes all of the subject's
-    /// logins.
+    /// The cursor that the previous step of the erasure returned. It is `None` for the first step,
+    /// which also revokes all of the subject's logins.
     pub place: Option<SubjectCursor>,
     /// Maximum number of rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,
 }
 
 impl SubjectCursor {
-    /// Returns a cursor at the beginning of `source`.
+    /// Returns a cursor at the start of the group of rows whose index is `source`.
     pub fn from_source(source: u8) -> Self {
         Self { source, ..Self::default() }
     }

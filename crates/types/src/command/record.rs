@@ -1,4 +1,4 @@
-//! Commands about one-time and keyed records.
+//! Commands that store, look up, consume and delete records.
 
 use std::sync::Arc;
 
@@ -20,9 +20,9 @@ pub struct SetRecordKind {
     pub kind: RecordKind,
     /// The new settings, which replace all old settings.
     pub settings: RecordKindSettings,
-    /// Whether records of this kind represent logins, such as web sessions. This decides how a
-    /// later logout of all users, or a later restore, treats them. `None` keeps the current
-    /// setting.
+    /// Whether records of this kind represent logins, such as web sessions. Logging out all users
+    /// and restoring a backup both use this setting to decide which records to revoke. `None` keeps
+    /// the current setting.
     pub logins: Option<bool>,
 }
 
@@ -32,8 +32,9 @@ pub struct RecordKindSettings {
     /// Decides whether reads still return expired records. A change applies only to records that
     /// are written afterwards.
     pub on_expiry: OnExpiry,
-    /// A rate limit against guessing keys. If set, each lookup must identify the end user who makes
-    /// it (the guesser), and lookups that find nothing are counted.
+    /// A rate limit that protects the keys of these records against guessing. If it is set, each
+    /// lookup must identify the end user who makes it (`guesser`), and lookups that find no record
+    /// count towards the limit.
     pub attempts: Option<AttemptLimits>,
 }
 
@@ -43,7 +44,7 @@ pub enum OnExpiry {
     /// Reads don't return expired records.
     #[default]
     Hide,
-    /// Reads return expired records, marked as expired, until they are collected.
+    /// Reads return expired records, marked as expired, until `CollectExpired` deletes them.
     Keep,
 }
 
@@ -51,20 +52,23 @@ pub enum OnExpiry {
 /// user codes, against guessing. The rate limit's window begins with the first miss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptLimits {
-    /// The maximum number of misses per window for one guesser, such as one session or IP address.
-    /// Must be at least 1.
+    /// The maximum number of failed record lookups per `window` from one source, such as one
+    /// session or IP address. Must be at least 1.
     pub misses_per_guesser: u32,
-    /// Maximum misses per window for the whole tenant. Must be at least `misses_per_guesser`. This
-    /// also limits the number of counter rows.
+    /// The maximum number of failed record lookups per `window` in the whole tenant. Must be at
+    /// least `misses_per_guesser`. Each source of failed lookups needs a counter row, so this value
+    /// also limits the number of those rows.
     pub misses_per_tenant: u32,
-    /// Length of the window: 1 s to [`crate::limits::ATTEMPTS_WINDOW_MAX`].
+    /// The period over which failed record lookups are counted: from 1 s to
+    /// [`crate::limits::ATTEMPTS_WINDOW_MAX`].
     pub window: DurationMs,
 }
 
-/// See [`Operation::PutRecord`].
+/// The arguments of [`Operation::PutRecord`].
 ///
-/// Replacing a record overwrites everything except when it was created, its origin, and the
-/// position at which each retained index key was added.
+/// If the record already exists, it is overwritten, but it keeps its original creation time and
+/// position, and its origin. An index key that the record had before also keeps the position at
+/// which it was first added.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "PutRecord")]
 pub struct PutRecord {
@@ -91,7 +95,7 @@ pub struct PutRecord {
     /// Values that a caller must provide to consume the record, at most
     /// [`crate::limits::PRECONDITIONS_MAX`]. Sorted by name, names unique.
     pub preconditions: Vec<Precondition>,
-    /// Position that the caller read when the user's credentials were checked.
+    /// The cluster's position at the time when the caller checked the user's credentials.
     pub authenticated_at: Option<Position>,
     /// The absolute expiry time, as an alternative to `lifetime`.
     pub ends_at: Option<UnixMs>,
@@ -99,8 +103,8 @@ pub struct PutRecord {
     /// At least 1 s.
     pub idle: Option<DurationMs>,
     /// The record from which this record is derived. If the source record's kind has
-    /// [`AttemptLimits`], the source must already have been consumed. Otherwise it may be consumed
-    /// or not.
+    /// [`AttemptLimits`], the source record must already have been consumed. For other kinds, it
+    /// doesn't matter whether the source record has been consumed.
     pub made_from: Option<RecordKey>,
     /// If set, the existing record is replaced only if it was created at this position. This
     /// protects a newer record that reuses the same key.
@@ -227,7 +231,8 @@ pub struct DeleteRecord {
 pub struct DeleteRecords {
     /// The records' kind.
     pub kind: RecordKind,
-    /// Deletes all records that already have this index key.
+    /// The index key that selects the records to delete. Records that get this index key after the
+    /// deletion are not affected.
     pub index: KeyDigest,
 }
 
@@ -253,10 +258,11 @@ pub struct Consume {
     /// The values that the caller presents, which must match the record's preconditions exactly.
     /// They must be sorted by name, without duplicate names.
     pub preconditions: Vec<Precondition>,
-    /// For kinds with [`AttemptLimits`], identifies whose rate limit a miss counts against. It is
-    /// the digest of a session id or an IP address.
+    /// The digest of the end user's session id or IP address. If the record's kind has
+    /// [`AttemptLimits`], a failed lookup counts against the rate limit for this digest.
     pub guesser: Option<KeyDigest>,
-    /// The family that will be created from the record. It is saved with the consumed record.
+    /// The id of the family that the caller will create from this record. The id is stored in the
+    /// consumed record.
     pub family: Option<FamilyId>,
     /// Whether presenting an already consumed record revokes everything that was created from it:
     /// its family, the family's access tokens, and everything that belongs to the record's grant.
@@ -269,9 +275,9 @@ pub struct Consume {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "SeenOnce")]
 pub struct SeenOnce {
-    /// The kind of proof: client assertion, DPoP, …
+    /// The kind of single-use proof, such as a client assertion or a DPoP proof.
     pub kind: RecordKind,
-    /// The issuer that chose the proof's id (`iss`).
+    /// The issuer (`iss`) of the single-use proof. This issuer has chosen the proof's `jti`.
     pub issuer: IssuerId,
     /// The digest of the proof's id (`jti`).
     pub key: KeyDigest,
@@ -288,8 +294,8 @@ pub struct LookUpRecord {
     pub kind: RecordKind,
     /// The record's key, or one of its index keys.
     pub by: RecordName,
-    /// Identifies whose rate limit a miss counts against. It is the digest of a session id or an IP
-    /// address.
+    /// The digest of the end user's session id or IP address. A lookup that finds no record counts
+    /// against the rate limit for this digest.
     pub guesser: KeyDigest,
 }
 

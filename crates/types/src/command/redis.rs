@@ -47,17 +47,21 @@ pub struct RunKeys {
     /// The number of the Redis database: below [`crate::limits::KEY_DATABASES`], or
     /// [`Self::SCRIPTS_DB`].
     pub db: u8,
-    /// Preconditions on keys. If any guard fails, no command runs.
+    /// The Redis keys that must not have changed since the client read them, as with `WATCH`. If
+    /// any of these keys has changed, no command runs.
     pub guards: Vec<RedisKeyGuard>,
     /// The commands, in order.
     pub steps: Vec<RedisCommand>,
-    /// Decides what happens if the replies exceed their size limit. If true, no command takes
-    /// effect. If false, the first commands run, and the others don't.
+    /// Whether the batch is all-or-nothing when its replies exceed their size limit. If true, no
+    /// command then takes effect. If false, only the commands before the limit is reached take
+    /// effect.
     pub whole: bool,
-    /// Pairs of a key and the subject that owns it after the commands have run. Nodes use this
-    /// field only while the cluster's level is too low for `owner_rules`.
+    /// Redis key names, each with the subject that owns the key after the commands have run. Nodes
+    /// use this field instead of `owner_rules` while the cluster's level is too low for
+    /// `owner_rules`.
     pub owners: Vec<(Bytes, SubjectId)>,
-    /// Rules that extract the owning subject from the value of a changed key.
+    /// The `redis_subjects` rules, which find the owning user in the value of each Redis key that
+    /// the batch changes.
     pub owner_rules: Vec<OwnerRule>,
 }
 
@@ -72,14 +76,16 @@ impl RunKeys {
     /// The database in which nodes keep a tenant's scripts. No client can select or flush it.
     pub const SCRIPTS_DB: u8 = u8::MAX;
 
-    /// Returns the lowest level that supports the database and all steps.
+    /// Returns the lowest cluster level that supports the selected Redis database and all commands
+    /// in this batch.
     pub fn level(&self) -> Level {
         let db_level =
             if self.db == Self::SCRIPTS_DB { Level::OF_STORED_SCRIPTS } else { Level::OF_KEYS };
         self.steps.iter().map(RedisCommand::level).fold(db_level, Level::max)
     }
 
-    /// Returns whether every step deletes keys, as in a logout.
+    /// Returns whether this batch consists only of commands that delete Redis keys, as a logout
+    /// does.
     #[must_use]
     pub fn only_deletes(&self) -> bool {
         let deletes =
@@ -97,7 +103,7 @@ pub struct RedisKeyGuard {
     pub changed: Option<Position>,
 }
 
-/// A command on keys.
+/// A parsed Redis command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RedisCommand {
     /// A command on keys of any type.
@@ -123,14 +129,15 @@ pub struct MemberScan {
     pub name: Bytes,
     /// The glob pattern that member names must match.
     pub pattern: Option<Bytes>,
-    /// The cursor that the previous step returned.
+    /// The cursor that the previous `HSCAN`, `SSCAN` or `ZSCAN` call returned, or 0 to start a
+    /// scan.
     pub cursor: u64,
     /// Whether to return a hash's values as well as its fields.
     pub with_values: bool,
 }
 
 impl MemberScan {
-    /// Returns a scan that starts at the first member.
+    /// Returns the arguments for scanning the Redis collection `name` from its start.
     pub fn first(name: &Bytes, pattern: &Option<Bytes>) -> Self {
         Self { name: name.clone(), pattern: pattern.clone(), cursor: 0, with_values: true }
     }
@@ -260,7 +267,8 @@ impl RedisCommandSpec {
 
         let argv = argv.iter().take(to_index(last).saturating_add(1)).skip(to_index(first));
 
-        // A first index of 0 means that the command takes no keys.
+        // `first` is the argument index of the command's first Redis key. The value 0 means that
+        // the command has no key arguments.
         let count = if first == 0 { 0 } else { usize::MAX };
         argv.step_by(to_index(step).max(1)).take(count)
     }

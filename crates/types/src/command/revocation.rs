@@ -20,8 +20,8 @@ pub struct RevokeWhere {
     pub except: Except,
     /// A free-text reason, which is returned in the refusals that this revocation causes.
     pub reason: Option<Arc<str>>,
-    /// Whether to log out all users of the tenant, but keep the records that are not logins. Only
-    /// allowed if `matching` has no criteria.
+    /// If true, the revocation logs out all users of the tenant, but keeps the records that don't
+    /// represent logins. Allowed only if `matching` has no criteria.
     pub all_users: bool,
 }
 
@@ -36,15 +36,16 @@ pub struct RevokeWhere {
 /// that match at its position, and everything that depends on them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Criteria {
-    /// Families and sessions of this subject.
+    /// Matches only the families and sessions of this subject.
     pub subject: Option<SubjectId>,
-    /// Families of this client. Sessions have no client.
+    /// Matches only the families of this OAuth client. Sessions don't match, because they belong to
+    /// no single client.
     pub client: Option<ClientId>,
-    /// Families and sessions on this device.
+    /// Matches only the families and sessions on this device.
     pub device: Option<DeviceId>,
-    /// This session, and families bound to it.
+    /// Matches only this session, and the families that are bound to it.
     pub session: Option<SessionId>,
-    /// Families and sessions with this value of the attribute `region`.
+    /// Matches only the families and sessions whose attribute `region` has this value.
     pub region: Option<Arc<str>>,
     /// Families and sessions whose most recent IP address is in this range. If a login has no
     /// recorded address, its `ip` attribute is used instead.
@@ -64,7 +65,8 @@ impl Criteria {
         *self != Self::default()
     }
 
-    /// Returns whether no criteria other than subject, client, device and session are set.
+    /// Returns whether the criteria use only subject, client, device and session. If so, the
+    /// revocation is a cutoff, and otherwise a predicate.
     #[inline]
     #[must_use]
     pub fn is_exact(&self) -> bool {
@@ -107,8 +109,8 @@ pub struct RevokeGrant {
 pub struct SweepRevocation {
     /// The tenant of the revocation.
     pub tenant: TenantId,
-    /// The revocation to sweep. The command does nothing unless this is the tenant's oldest active
-    /// revocation.
+    /// The position of the predicate to sweep. The command does nothing unless that predicate is
+    /// the tenant's oldest with an unfinished sweep.
     pub revocation: Position,
     /// The maximum number of rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,

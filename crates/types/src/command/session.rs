@@ -60,8 +60,8 @@ pub struct TouchSession {
     pub attributes: Option<Vec<(Arc<str>, Arc<str>)>>,
     /// New payload, which replaces the old one.
     pub payload: Option<Bytes>,
-    /// An OAuth client to add to the session, because the user signed in to that client without
-    /// getting a refresh token.
+    /// An OAuth client to add to the session's list of clients. Set this field if the user has
+    /// signed in to a client that got no refresh token.
     pub client: Option<ClientId>,
     /// New details of how the user authenticated. Changing them does not require `version`.
     pub proof: Option<Proof>,

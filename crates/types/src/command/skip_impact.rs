@@ -1,5 +1,5 @@
-//! Describes the impact of skipping a command, so that an operator can see whether a revocation was
-//! lost.
+//! Describes what is lost if an operator makes the cluster skip a command in the Raft log, in
+//! particular whether the command would have revoked anything.
 
 use super::{Ending, Operation};
 

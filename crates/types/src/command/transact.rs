@@ -31,27 +31,28 @@ pub struct Transact {
 /// A condition of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Comparison {
-    /// The record is readable and has this version.
+    /// Holds if a read would return the record, and the record has the given version.
     #[serde(rename = "RecordVersion")]
     RecordVersion {
         /// The record's kind.
         kind: RecordKind,
         /// The record's key.
         key: KeyDigest,
-        /// The version that was read.
+        /// The version that the record must have, usually taken from an earlier read.
         version: u64,
         /// Position of the record's creation. A record that was created later under the same key
         /// does not match.
         created: Option<Position>,
     },
-    /// The record is readable.
+    /// Holds if a read would return the record.
     RecordExists {
         /// The record's kind.
         kind: RecordKind,
         /// The record's key.
         key: KeyDigest,
     },
-    /// A read would not find the record.
+    /// Holds if a read would not find the record, for example because it doesn't exist or is
+    /// revoked.
     RecordAbsent {
         /// The record's kind.
         kind: RecordKind,
@@ -148,7 +149,8 @@ const OTHERWISE: &str = "otherwise";
 
 fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
     let mut rotated_families = BTreeSet::new();
-    // Index keys that earlier operations used: `true` for a put, `false` for a deletion.
+    // The record index keys that earlier operations of this branch have used. The value is `true`
+    // if a record was written with the index key, and `false` if records were deleted by it.
     let mut used_index_keys: BTreeMap<(&RecordKind, KeyDigest), bool> = BTreeMap::new();
 
     for (part_index, part) in parts.iter().enumerate() {
@@ -214,7 +216,8 @@ impl Part {
         Violation::new(&format!("{branch}[{part_index}].{}.{field}", self.name()), problem)
     }
 
-    /// Creates a violation for this operation, with the field's full path in the transaction.
+    /// Creates a validation error for a field of this operation. The error names the field by its
+    /// full path in the transaction, including the branch and `part_index`.
     pub fn violation(
         &self,
         comparisons_hold: bool,
@@ -285,7 +288,8 @@ macro_rules! parts {
 }
 
 impl Operation {
-    /// Returns whether the operation is, or contains, a `SeenOnce` whose `issued_at` is set.
+    /// Returns whether this operation is a `SeenOnce` with `issued_at` set, or a transaction that
+    /// contains such a `SeenOnce`.
     #[must_use]
     pub fn has_proof_times(&self) -> bool {
         match self {
@@ -297,7 +301,8 @@ impl Operation {
         }
     }
 
-    /// Clears `issued_at` in every `SeenOnce` of the operation, as a node of release 0.3.0 does.
+    /// Clears the field `issued_at` if this operation is a `SeenOnce`, or in each `SeenOnce` of a
+    /// transaction. A node of release 0.3.0 drops that field in the same way.
     #[must_use]
     pub fn without_proof_times(mut self) -> Self {
         match &mut self {

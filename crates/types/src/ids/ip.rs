@@ -35,7 +35,7 @@ pub enum IpRangeError {
     /// The address has host bits set, as in `10.1.0.0/8`, so the intended range is unclear.
     #[error("the address has bits after its prefix: write {meant} if you mean the whole range")]
     Ambiguous {
-        /// The range that contains the address.
+        /// The range that the input probably meant: the given address with its host bits cleared.
         meant: IpRange,
     },
 }
@@ -80,7 +80,8 @@ impl FromStr for IpRange {
 
         let max = left_aligned_bits(parsed).0;
         let prefix = match prefix {
-            // `parse` alone would accept a leading `+`.
+            // Require the prefix length to consist only of digits, because `str::parse` would also
+            // accept a leading `+`.
             Some(digits) if !digits.bytes().all(|digit| digit.is_ascii_digit()) => {
                 return Err(IpRangeError::Prefix { max });
             }
@@ -120,7 +121,8 @@ pub fn without_port(address: &str) -> &str {
     if let Some((host, _)) = address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return host;
     }
-    // Without brackets, a port is only unambiguous after a dotted IPv4 address.
+    // Without brackets, strip a port only after a dotted IPv4 address. In an IPv6 address, the
+    // digits after the last colon may be part of the address.
     match address.rsplit_once(':') {
         Some((host, port)) if host.contains('.') && port.parse::<u16>().is_ok() => host,
         _ => address,

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{DurationMs, Fence, HolderId, LockName, Position, TenantId};
 use crate::reply::Reply;
 
-/// A lock was granted. Its fence is larger than that of any earlier grant.
+/// The reply to a caller that has acquired a lock. The caller's fence is larger than the fence of
+/// every earlier holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Granted {
     /// The fencing token: the position at which the lock was granted.
@@ -23,7 +24,8 @@ pub struct Granted {
 pub struct LockView {
     /// The current holder; `None` if the lock is free.
     pub held: Option<HeldView>,
-    /// The number of waiters, including those whose wait has just ended.
+    /// The number of callers that wait for the lock. It may include callers whose wait has just
+    /// timed out.
     pub waiters: u32,
 }
 
@@ -44,16 +46,17 @@ pub struct HeldView {
 /// callers wait for that result.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Flight {
-    /// The result is available.
+    /// A holder of the lock has published its result.
     Landed {
         /// The fence of the lease under which the result was computed.
         fence: Fence,
         /// The result, encrypted by the caller that computed it.
         sealed: Bytes,
     },
-    /// Another caller is still computing the result.
+    /// Another caller holds the lock, and has not published its result yet.
     Flying(HeldView),
-    /// No caller is computing the result. To get one, acquire the lock and compute it.
+    /// No result is available, and no caller is computing a result. The caller should acquire the
+    /// lock and compute the result itself.
     Grounded,
 }
 
@@ -74,7 +77,8 @@ impl std::fmt::Debug for Flight {
 pub enum LeaseNotice {
     /// A queued `Acquire` has stopped waiting, and has its final reply.
     Settled {
-        /// Identifies the waiter by the position of its [`crate::reply::Done::Queued`] reply.
+        /// The id of the waiting `Acquire` request, which is the position of the
+        /// [`crate::reply::Done::Queued`] reply that the request got.
         place: Position,
         /// The reply to the waiting caller.
         reply: Reply,

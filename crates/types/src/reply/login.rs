@@ -9,11 +9,11 @@ use crate::reply::{Reuse, RevokedBy};
 /// same events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoginEvent {
-    /// Position of the command that raised it.
+    /// The position of the command that caused this event.
     pub position: Position,
     /// When it happened.
     pub at: UnixMs,
-    /// The family that identifies the login.
+    /// The id of the family that this event is about.
     pub family: FamilyId,
     /// The OAuth client that made the request.
     pub client: ClientId,
@@ -25,7 +25,8 @@ pub struct LoginEvent {
     pub ip: Option<Arc<str>>,
     /// The type and details of the event.
     pub kind: LoginEventKind,
-    /// The login's `release` attribute. Only set for a reuse.
+    /// The app version, taken from the login's attribute `release`. Set only if the event is a
+    /// token reuse.
     pub release: Option<Arc<str>>,
 }
 

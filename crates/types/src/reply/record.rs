@@ -11,10 +11,11 @@ use crate::ids::{DurationMs, FamilyId, KeyDigest, Position, RecordKind, UnixMs};
 pub struct ConsumedRecord {
     /// The record's value.
     pub value: Bytes,
-    /// When it was created.
+    /// When the record was created.
     pub created_at: UnixMs,
-    /// The position at which the login began. Everything created from the record inherits this
-    /// origin, so a matching cutoff at a later position revokes it.
+    /// The position at which the record's login began. Anything that is created from the record,
+    /// such as a family, inherits this origin, and is therefore revoked by a matching cutoff at a
+    /// later position.
     pub origin: Position,
     /// The cluster's position at the time when the user's credentials were checked.
     pub authenticated_at: Option<Position>,
@@ -30,7 +31,8 @@ pub struct RecordView {
     pub kind: RecordKind,
     /// The digest of the record's key.
     pub key: KeyDigest,
-    /// The record's value. Empty once the record is consumed, unless the consumer kept the value.
+    /// The record's value. Consuming the record empties the value, unless the `Consume` command
+    /// sets `keep_value`.
     pub value: Bytes,
     /// The current version. Pass it with an update to detect concurrent changes.
     pub version: u64,
@@ -56,8 +58,8 @@ pub struct RecordView {
     pub family: Option<FamilyId>,
     /// How long the record may stay unused before it expires.
     pub idle: Option<DurationMs>,
-    /// Whether the node that serves this read must extend the record's expiry time, to restart its
-    /// idle lifetime. The flag is not sent to clients.
+    /// Whether the node that serves this read must extend the record's expiry time, because the
+    /// read restarts the record's idle lifetime. This flag is not sent to clients.
     #[serde(skip)]
     pub to_renew: bool,
 }
@@ -80,7 +82,7 @@ pub enum CodeRefusal {
     PreconditionFailed,
     /// The code was already consumed.
     Already {
-        /// When it was consumed.
+        /// When the authorization code was consumed.
         at: UnixMs,
         /// The family that was created from the code, if any.
         family: Option<FamilyId>,

@@ -15,12 +15,14 @@ pub struct KeysRan {
     /// their size limit. `None` if a precondition (guard) of the batch failed, so that nothing was
     /// executed.
     pub answers: Option<Vec<RedisAnswer>>,
-    /// The number of written values that may be sessions but could not be parsed.
+    /// The number of written Redis values that may be web sessions, but could not be parsed to find
+    /// their user.
     pub unreadable: u32,
-    /// The number of writes that were dropped because they would have restored an ended session.
+    /// The number of Redis writes that were ignored because they would have written back a web
+    /// session that has ended.
     pub late: u32,
-    /// The error for which an all-or-nothing (`whole`) batch was refused. If it is set, no command
-    /// was executed, and `answers` is empty.
+    /// The error that caused an all-or-nothing batch (`RunKeys::whole`) to be refused. If this
+    /// field is set, no command was executed, and `answers` is empty.
     pub refused: Option<RedisError>,
 }
 

@@ -14,7 +14,8 @@ pub struct RevokedWhere {
     /// `true` for a predicate, and `false` for a cutoff. A predicate takes effect immediately too,
     /// but a background sweep still has to mark the matching rows.
     pub predicate: bool,
-    /// The families and sessions that were spared: the requested exceptions that were still active.
+    /// The families and sessions that the revocation has spared. The list contains only those of
+    /// the request's exceptions that were still active.
     pub kept: Except,
 }
 
@@ -41,19 +42,20 @@ pub struct RevocationView {
 pub struct SweepProgress {
     /// The number of rows that the sweep has visited.
     pub looked: u64,
-    /// The total number of rows to visit, as estimated at the time of the revocation. It is 0 if
-    /// the sweep uses an index and the rows were not counted.
+    /// The total number of rows that the sweep must visit, as estimated when the predicate was
+    /// created. The value is 0 if there is no estimate, because the sweep uses an index whose rows
+    /// were not counted.
     pub rows_estimate: u64,
-    /// Families that were marked as revoked.
+    /// The number of families that the sweep has marked as revoked.
     pub families: u64,
-    /// Sessions that were marked as ended.
+    /// The number of sessions that the sweep has marked as ended.
     pub sessions: u64,
     /// When the sweep finished.
     pub done_at: Option<UnixMs>,
 }
 
-/// The number of items that a revocation matches, or would match in a dry run. Items that are
-/// revoked only indirectly, through their session or family, are not counted.
+/// The numbers of families, sessions, records and Redis keys that match a revocation or its dry
+/// run. An item that is revoked only because its session or family matches is not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MatchCount {
     /// The number of families.
@@ -67,6 +69,7 @@ pub struct MatchCount {
     pub records: u64,
     /// The number of keys of the Redis protocol.
     pub redis_keys: u64,
-    /// Whether all records and keys were counted. Otherwise their numbers are lower bounds.
+    /// Whether all matching records and Redis keys were counted. If not, `records` and `redis_keys`
+    /// are lower bounds.
     pub others_exact: bool,
 }

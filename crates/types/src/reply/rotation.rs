@@ -23,7 +23,8 @@ pub struct Rotated {
     pub family: FamilyId,
     /// The token's generation, now the highest of its family.
     pub generation: Generation,
-    /// The key for the token's MAC; `None` for an opaque token.
+    /// The id of the tenant's key with which the token's MAC is computed. `None` for an opaque
+    /// token, which has no MAC.
     pub kid: Option<Kid>,
     /// When the family's absolute lifetime ends.
     pub expires_at: UnixMs,
@@ -38,18 +39,19 @@ pub struct Replayed {
     pub rotated: Rotated,
     /// The digest of the successor's secret, which is an input of the token's MAC.
     pub successor: SecretDigest,
-    /// The successor, sealed for the holder of the presented token.
+    /// The successor token, encrypted so that only a holder of the presented token can decrypt it.
     pub seal: Bytes,
     /// Whether this request came from the family's device and IP address.
     #[serde(rename = "whence")] // the name in dumps of rows
     pub origin_match: OriginMatch,
 }
 
-/// The reply to a refresh whose token was already rotated, but whose successor was accepted too, as
-/// an alias of the first successor.
+/// The reply to a refresh with a token that another caller had already rotated. The family accepts
+/// this caller's successor too, as an alias of the first caller's successor.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Adopted {
-    /// The reply to the earlier rotation. The caller's own token has the same generation.
+    /// The reply that the token's first rotation received. This caller's successor has the same
+    /// generation as the successor in that reply.
     pub rotated: Rotated,
     /// Whether this request came from the family's device and IP address.
     #[serde(rename = "whence")] // the name in dumps of rows
@@ -62,7 +64,7 @@ pub struct Adopted {
 pub struct OriginMatch {
     /// Whether the request came from the family's device.
     pub same_device: Option<bool>,
-    /// Whether the request came from the address that was last seen.
+    /// Whether the request came from the IP address from which the family was last used.
     pub same_ip: Option<bool>,
 }
 

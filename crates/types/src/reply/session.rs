@@ -21,7 +21,8 @@ pub struct SessionCreated {
 /// The reply to `TouchSession`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SessionTouched {
-    /// The session's current version, which the next change must pass.
+    /// The session's current version. The next request that changes the session's attributes or
+    /// payload must send it as the expected version.
     pub version: u64,
     /// When the session expires unless it is touched again first.
     pub idle_expires_at: UnixMs,

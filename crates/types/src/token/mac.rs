@@ -62,8 +62,8 @@ fn finish_hmac(mut hmac: Hmac<Sha256>, parts: &[&[u8]]) -> [u8; 32] {
 pub struct TenantKeys {
     tenant: TenantId,
     current: Kid,
-    /// The initialized HMAC state of each key. Reusing the state avoids hashing the key for every
-    /// MAC, which saves 4 of 10 SHA-256 blocks.
+    /// For each MAC key, an HMAC state that is already initialized with that key. Cloning this
+    /// state avoids hashing the key again for every MAC, which saves 4 of 10 SHA-256 blocks.
     keys: Vec<(Kid, Hmac<Sha256>)>,
 }
 
@@ -74,23 +74,25 @@ impl TenantKeys {
         Self { tenant, current, keys }
     }
 
-    /// Returns the id of the key for new tokens.
+    /// Returns the id of the MAC key that is used for newly issued tokens.
     #[inline]
     #[must_use]
     pub fn current(&self) -> Kid {
         self.current
     }
 
-    /// Returns the secret from which a node derives a new family when it generates the token for
-    /// the caller. The secret is based on the oldest key, so that a retry derives the same family
-    /// even after a key rotation.
+    /// Returns a secret of the tenant for requests in which the node, rather than the caller,
+    /// generates a family's first token. The node derives the new family from this secret. The
+    /// secret depends only on the tenant's oldest MAC key, so a retry derives the same family even
+    /// after a key rotation.
     #[must_use]
     pub fn pepper(&self) -> Option<[u8; 32]> {
         let (_, key) = self.keys.first()?;
         Some(finish_hmac(key.clone(), &[b"jeton/mint/1"]))
     }
 
-    /// Verifies the token's `mac` in constant time. Returns `false` if the tenant has no such key.
+    /// Verifies the token's `mac` in constant time. Returns `false` if the MAC is wrong, or if the
+    /// tenant has no MAC key with the token's `kid`.
     #[must_use]
     pub fn verify(&self, token: &PresentedToken, mac: &Mac) -> bool {
         self.mac(token.kid, token.family, token.generation, token.digest)

@@ -11,8 +11,8 @@ use crate::response::response;
 request!(Acquire = AcquireRequest { lock: lock, holder: holder, ttl: ttl_ms, wait: wait_ms });
 
 message!(Granted = LockGrant { fence: fence, ttl: ttl_ms, waited: waited });
-// `Done::Queued` is never encoded. The node keeps the call open, and responds when the wait for the
-// lock is over.
+// `Done::Queued` needs no encoding, because it is never sent to the caller. The node keeps the call
+// open, and responds when the wait for the lock is over.
 response!(
     /// Decodes the granted lease.
     Done::Granted(granted) => AcquireResponse::Granted(granted) -> Granted

@@ -58,7 +58,8 @@ pub fn encode_response(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse 
 }
 
 response_decoder!(
-    /// Decodes the result of the flight, or the holder that is still computing it.
+    /// Decodes the response to `Await`: the published result, the lock holder that is still
+    /// computing the result, or the absence of both.
     (r: AwaitResponse, read) -> ReadOutcome<Flight> {
         Outcome::Landed(pb) => Flight::Landed { fence: Fence(pb.fence), sealed: pb.sealed_result },
         Outcome::Flying(pb) => Flight::Flying(decode_field("flying", pb)?),

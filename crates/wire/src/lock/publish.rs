@@ -1,4 +1,5 @@
-//! `Publish`: sends the result of a single flight to the callers that wait for it.
+//! Converts the messages of `Publish`, with which a lock's holder sends its computed result to the
+//! waiting callers.
 
 use jeton_types::command::Publish;
 use jeton_types::reply::Done;
@@ -10,6 +11,6 @@ request!(
     Publish = PublishRequest { lease: lease, sealed: sealed_result, ttl: ttl_ms, release: release }
 );
 response!(
-    /// Decodes whether the result was published.
+    /// Decodes the response to `Publish`, which is either a success without data or a refusal.
     Done::Published => PublishResponse {} -> ()
 );

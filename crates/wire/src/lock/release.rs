@@ -8,6 +8,6 @@ use crate::response::response;
 
 request!(Release = ReleaseRequest { lease: lease });
 response!(
-    /// Decodes whether the lock was released.
+    /// Decodes the response to `Release`, which is either a success without data or a refusal.
     Done::Released => ReleaseResponse {} -> ()
 );

@@ -8,6 +8,7 @@ use crate::response::response;
 
 request!(Renew = RenewRequest { leases: leases });
 response!(
-    /// Decodes the indexes of the lost leases.
+    /// Decodes the response to `Renew`: the indexes of the requested leases that the caller no
+    /// longer holds.
     Done::Renewed { lost } => RenewResponse { lost } -> Vec<u32>
 );

@@ -1,6 +1,6 @@
-//! `Withdraw`: cancels an `Acquire`, identified by its request id. A client always cancels the
-//! whole request. The command's `asked` field, which selects a specific queue entry, is set only by
-//! nodes.
+//! Converts the messages of `Withdraw`, which cancels the `Acquire` with a given request id. A
+//! client always cancels the `Acquire` with all its retries. Only nodes set the command's `asked`
+//! field, which restricts the cancellation to one attempt.
 
 use jeton_types::command::Withdraw;
 use jeton_types::reply::Done;
@@ -10,6 +10,6 @@ use crate::response::response;
 
 request!(Withdraw = WithdrawRequest { lock: lock, acquire: acquire_id } without { asked });
 response!(
-    /// Decodes whether the request was withdrawn.
+    /// Decodes the response to `Withdraw`, which is either a success without data or a refusal.
     Done::Withdrawn => WithdrawResponse {} -> ()
 );

@@ -63,7 +63,8 @@ impl Role {
 pub struct Grant {
     /// The role that is granted.
     pub role: Role,
-    /// The tenant; `None` for all tenants, or if the role concerns the whole cluster.
+    /// The tenant in which the role is valid. `None` if the role is valid in all tenants, or
+    /// concerns the whole cluster.
     pub tenant: Option<TenantId>,
 }
 
@@ -76,8 +77,8 @@ impl_redacted!(KeyHash);
 /// A key that authenticates an identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiKey {
-    /// The key's number within its identity, starting at 1. The highest number can be reused once
-    /// its key is removed.
+    /// The API key's number within its identity, starting at 1. If the key with the highest number
+    /// is removed, a new key can get that number again.
     pub number: u32,
     /// The hash of the key's text.
     pub hash: KeyHash,
@@ -154,6 +155,6 @@ impl SetIdentity {
 pub struct KeptIdentity {
     /// The identity.
     pub identity: Identity,
-    /// Starts at 1, and increases with each change.
+    /// The version of the stored identity. It starts at 1, and increases with each change.
     pub version: u64,
 }

@@ -49,11 +49,12 @@ pub enum OauthKind {
     /// A client with a secret, which may introspect all types of tokens.
     #[default]
     Confidential,
-    /// A client that can't keep a secret, such as an app. It may revoke its own tokens.
+    /// An OAuth client that can't keep a secret, such as a mobile app. It may revoke the tokens
+    /// that were issued to it.
     Public,
-    /// A resource server, which would accept any active token as an access token. To prevent that,
-    /// introspection reports refresh tokens and other token types to it as inactive, as well as
-    /// tokens for another audience.
+    /// A resource server. Introspection reports only access tokens for this server's audience as
+    /// active to it. Refresh tokens and all other tokens are reported as inactive, because a
+    /// resource server would accept any active token as an access token.
     ResourceServer {
         /// The server's name in the `aud` claim.
         audience: Arc<str>,
@@ -100,7 +101,8 @@ impl SetOauthClient {
 
         check_count("secrets", secrets.len(), limits::OAUTH_SECRETS_MAX)?;
 
-        // A duplicate is dangerous: removing one copy would leave the secret valid.
+        // Reject a secret that is listed twice. Otherwise an operator could remove one copy, and
+        // the secret would stay valid.
         let is_duplicate = |(index, secret): (usize, &ApiKey)| {
             secrets[..index].iter().any(|earlier| earlier.hash == secret.hash)
         };
@@ -139,6 +141,6 @@ impl SetOauthClient {
 pub struct KeptOauthClient {
     /// The client.
     pub client: OauthClient,
-    /// Starts at 1, and increases with each change.
+    /// The version of the stored OAuth client. It starts at 1, and increases with each change.
     pub version: u64,
 }

@@ -31,13 +31,13 @@ pub enum AnyCommand {
     Copy { from: Bytes, to: Bytes, replace: bool },
     /// `FLUSHDB`, `FLUSHALL`.
     Flush { all: bool },
-    /// `PUBLISH`, `SPUBLISH`. `receivers` is the number of subscribers, which the proposing node
-    /// fills in.
+    /// The Redis commands `PUBLISH` and `SPUBLISH`. The node that proposes the command sets
+    /// `receivers` to the number of subscribers.
     Publish { message: ChannelMessage, receivers: u32 },
-    /// `JETON.ADOPT`: declares that the key holds an existing web session, which began in another
-    /// store or before owner rules were configured. `since` is the earliest time at which the
-    /// session may have begun. The declaration applies to the key's value at the end of this log
-    /// entry.
+    /// `JETON.ADOPT`: declares that the Redis key holds an existing web session, which began in
+    /// another store or before `redis_subjects` was configured. `since` is the earliest time at
+    /// which the session may have begun. The declaration applies to the value that the key has at
+    /// the end of this log entry.
     Adopt { name: Bytes, since: UnixMs },
 }
 
@@ -169,8 +169,8 @@ fn copy(args: &mut Args<'_>) -> Parsed {
 }
 
 fn flush(args: &mut Args<'_>, all: bool) -> Parsed {
-    // `ASYNC` and `SYNC` are accepted but ignored. A flush always takes effect at once, and frees
-    // its memory later.
+    // `ASYNC` and `SYNC` are accepted but ignored. The flushed keys always disappear at once, and
+    // their memory is freed later.
     let _ = args.skip("ASYNC") || args.skip("SYNC");
     Ok(AnyCommand::Flush { all }.into())
 }

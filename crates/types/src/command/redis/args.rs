@@ -6,8 +6,8 @@ use super::{MemberScan, NewEnd, RedisError};
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 
-/// The longest TTL in milliseconds. The subtracted number is the end of the year 9999, so adding
-/// the current time to a TTL can't overflow an `i64`.
+/// The longest allowed TTL in milliseconds: `i64::MAX` minus the Unix time of the end of the year
+/// 9999. Adding the current time to a TTL therefore can't overflow an `i64`.
 const TTL_MS_MAX: i64 = i64::MAX - 253_402_300_799_999;
 
 /// A cursor over the arguments of a command.

@@ -66,7 +66,7 @@ pub enum RedisError {
         limits::KEY_VALUE_BYTES_MAX
     )]
     ValueTooLarge {
-        /// The size that the value would have.
+        /// The size in bytes that the Redis value would have had after the refused command.
         bytes: u64,
     },
     /// The command or transaction reads more than [`limits::KEY_READ_BYTES_MAX`] bytes.
@@ -76,7 +76,8 @@ pub enum RedisError {
         limits::KEY_READ_BYTES_MAX
     )]
     TooMuch,
-    /// Any other error, with its message. Raised by nodes, and never stored in a row.
+    /// Any other error, with its message. Only node code outside the state machine returns this
+    /// variant, so it is never stored as a cached reply.
     #[error("{0}")]
     Said(Arc<str>),
     /// The command needs more work than its budget.
@@ -85,7 +86,8 @@ pub enum RedisError {
          was changed: split it, and use fewer or smaller values, or a simpler pattern"
     )]
     TooCostly,
-    /// A node refused the command for its size or cost. Never stored in a row.
+    /// A node refused the Redis command because it is too large or needs too much work. This
+    /// variant is never stored as a cached reply.
     #[error("{words}")]
     OverLimit {
         /// The limit's name in `docs/reference/limits.md`.
@@ -100,14 +102,15 @@ pub enum RedisError {
          see `jeton resume`, or `redis_subjects` if the key is no session"
     )]
     OwnerSuspended,
-    /// A create-only command tried to recreate a session key that was revoked together with its
-    /// user.
+    /// A command that writes only if the key is absent, such as `SETNX`, tried to recreate a web
+    /// session whose user was revoked.
     #[error(
         "ERR this key has ended with its user, and can't be created again yet, so nothing was \
          changed: use another name, or see `redis_subjects` if the key is no session"
     )]
     OwnerRevoked,
-    /// The command needs a higher cluster level. Never stored in a row.
+    /// The Redis command needs a higher level than the cluster currently has. This variant is never
+    /// stored as a cached reply.
     #[error("ERR this command is new, and not every member knows it yet: upgrade all of them")]
     BeyondLevel,
 }

@@ -40,7 +40,8 @@ commands! {
         Ok(FieldCommand::Persist { name: args.text()?, fields: parse_fields(args, 1)? }.into())
     };
     "hgetdel" -5 writes [1 1 1] |args| {
-        // An expiry time in the past deletes the fields.
+        // Implement `HGETDEL` as a read that also sets the fields' expiry to a time in the past,
+        // which deletes the fields.
         let end = EndChange::Set(NewEnd::At(UnixMs(0)));
         Ok(FieldCommand::Get { name: args.text()?, fields: parse_fields(args, 1)?, end }.into())
     };
@@ -70,8 +71,8 @@ fn parse_fields(args: &mut Args<'_>, args_per_field: usize) -> Result<Vec<Bytes>
     Ok(values)
 }
 
-/// Parses an optional `EX`, `PX`, `EXAT` or `PXAT` with its value. Also accepts the keyword in
-/// `alternative`, such as `PERSIST`, and then returns the change that is paired with it.
+/// Parses an optional `EX`, `PX`, `EXAT` or `PXAT` with its value. `alternative` holds one more
+/// accepted keyword, such as `PERSIST`, and the result to return for that keyword.
 fn parse_expiry(
     args: &mut Args<'_>,
     alternative: (&str, EndChange),
@@ -106,7 +107,8 @@ fn parse_set(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
     let when = args.one_of(conditions);
     let end = parse_expiry(args, ("KEEPTTL", EndChange::Keep))?.unwrap_or(EndChange::Remove);
-    // The condition may come before or after the expiry option.
+    // The condition (`FNX` or `FXX`) may come before or after the expiry option, so try to parse it
+    // again here.
     let when = when.or_else(|| args.one_of(conditions)).unwrap_or(SetWhen::Always);
 
     let pairs = parse_fields(args, 2)?.as_chunks::<2>().0.iter().cloned().map(Into::into).collect();

@@ -26,7 +26,8 @@ pub enum HashCommand {
     Count { name: Bytes },
     /// `HSTRLEN`.
     Length { name: Bytes, field: Bytes },
-    /// `HSCAN` from cursor 0, with values. A cluster at an older level supports no other `HSCAN`.
+    /// An `HSCAN` that starts at cursor 0 and returns both fields and values. This is the only form
+    /// of `HSCAN` that clusters below `Level::OF_PAGED_COLLECTIONS` support.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `HRANDFIELD`. Returns one field if there is no count. A negative count allows duplicates.
     Random { name: Bytes, count: Option<i64>, with_values: bool, seed: u64 },
@@ -40,7 +41,8 @@ pub enum HashCommand {
     Add { name: Bytes, field: Bytes, by: i64 },
     /// `HINCRBYFLOAT`.
     AddFloat { name: Bytes, field: Bytes, by: f64 },
-    /// Any `HSCAN` that [`Self::Scan`] can't represent.
+    /// An `HSCAN` that continues from a non-zero cursor, or omits the values. Other `HSCAN` calls
+    /// use [`Self::Scan`].
     ScanFrom(MemberScan),
 }
 

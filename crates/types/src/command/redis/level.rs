@@ -1,6 +1,7 @@
-//! The level that each Redis command needs.
+//! Defines the lowest cluster level that each Redis command needs.
 //!
-//! No match here has a wildcard arm: a new command doesn't compile until it names its level.
+//! The `match` expressions here have no wildcard arm, so a new command doesn't compile until it is
+//! assigned a level.
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 

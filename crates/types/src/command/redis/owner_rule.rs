@@ -17,13 +17,14 @@ use crate::ids::TenantId;
 pub struct OwnerRule {
     /// The key prefix that the rule applies to. If empty, any key may be a session.
     pub prefix: Arc<str>,
-    /// The path to the user id: the names of nested fields, separated by dots. A single dot means
-    /// that the whole value is the user id.
+    /// The path to the user id within a session's value, as the names of nested fields separated by
+    /// dots. The path `.` means that the whole value is the user id.
     pub place: Arc<str>,
     /// Whether a later login may reuse the key name of an ended session (`names=reused`).
     pub reuses_names: bool,
-    /// Whether every login gets a new key name (`names=unique`). If so, writes to a key are also
-    /// blocked after the app has deleted the key, or the key has expired.
+    /// Whether the app gives every login a new Redis key name (`names=unique`). If so, writes to a
+    /// session's key are blocked not only after a revocation, but also after the key was deleted or
+    /// has expired.
     pub closes_names: bool,
 }
 
@@ -31,7 +32,8 @@ pub struct OwnerRule {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OwnerRuleError {
-    /// The entry has options, but no field path.
+    /// The `redis_subjects` entry has options, but lacks the path of the field that holds the user
+    /// id.
     #[error("names no field: end it with the field that contains the user, such as `userId`")]
     NoFieldPath,
     /// An option is unknown, empty, repeated or in the wrong place.
@@ -40,11 +42,12 @@ pub enum OwnerRuleError {
          `names=reused`, at most once each, before the field"
     )]
     Option(String),
-    /// The rule would treat the whole value of every key as a user id.
+    /// The rule has the field path `.` but no key prefix, so it would treat the whole value of
+    /// every Redis key as a user id.
     #[error("would treat every value as a user id: add `prefix=` to select the session keys")]
     NoPrefix,
-    /// The entry has `names=unique` but no prefix. Such a rule would prevent any deleted key from
-    /// being written again, even if the key is not a session.
+    /// The `redis_subjects` entry has `names=unique` but no key prefix. Such a rule would block
+    /// writes to every deleted Redis key, including keys that are not sessions.
     #[error("has `names=unique` for all keys: add `prefix=` with the beginning of the names")]
     UniqueWithoutPrefix,
 }
@@ -65,7 +68,7 @@ impl fmt::Display for OwnerRule {
 }
 
 impl OwnerRule {
-    /// The field path that selects the whole value.
+    /// The field path which means that a Redis key's whole value is the user id.
     pub const WHOLE_VALUE: &str = ".";
 
     /// Parses `[tenant=NAME] [prefix=TEXT] [names=unique|reused] PLACE`. Without a tenant, the
@@ -111,7 +114,8 @@ impl OwnerRule {
             closes_names: names == Some("unique"),
         };
         match path {
-            // A completely empty entry stays valid, because earlier releases accepted it.
+            // Options without a field path are an error. But a completely empty `redis_subjects`
+            // entry is accepted, because earlier releases accepted it.
             "" if !entry.trim().is_empty() => Err(OwnerRuleError::NoFieldPath),
             Self::WHOLE_VALUE if prefix.is_empty() => Err(OwnerRuleError::NoPrefix),
             _ if rule.closes_names && prefix.is_empty() => Err(OwnerRuleError::UniqueWithoutPrefix),

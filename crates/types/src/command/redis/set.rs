@@ -18,7 +18,8 @@ pub enum SetCommand {
     HasMany { name: Bytes, members: Vec<Bytes> },
     /// `SCARD`.
     Count { name: Bytes },
-    /// `SSCAN` from cursor 0. A cluster at an older level supports no other `SSCAN`.
+    /// An `SSCAN` that starts at cursor 0. This is the only form of `SSCAN` that clusters below
+    /// `Level::OF_PAGED_COLLECTIONS` support.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `SRANDMEMBER`. Returns one member if there is no count. A negative count allows duplicates.
     Random { name: Bytes, count: Option<i64>, seed: u64 },
@@ -34,7 +35,8 @@ pub enum SetCommand {
     Pop { name: Bytes, count: Option<u64>, seed: u64 },
     /// `SMOVE`.
     Move { from: Bytes, to: Bytes, member: Bytes },
-    /// Any `SSCAN` that [`Self::Scan`] can't represent.
+    /// The general form of `SSCAN`, which can continue from a non-zero cursor. The simple form is
+    /// [`Self::Scan`].
     ScanFrom(MemberScan),
 }
 

@@ -25,7 +25,8 @@ pub enum SortedCommand {
     CountRange { name: Bytes, span: SortedSpan },
     /// `ZRANGE` and its variants.
     Range(SortedRange),
-    /// `ZSCAN` from cursor 0, with scores. A cluster at an older level supports no other `ZSCAN`.
+    /// A `ZSCAN` that starts at cursor 0 and returns both members and scores. This is the only form
+    /// of `ZSCAN` that clusters below `Level::OF_PAGED_COLLECTIONS` support.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `ZADD`. With `changes` (`CH`), the reply counts changed scores as well as new members.
     Add { name: Bytes, pairs: Vec<(f64, Bytes)>, when: ScoreWhen, changes: bool },
@@ -37,7 +38,8 @@ pub enum SortedCommand {
     RemoveRange { name: Bytes, span: SortedSpan },
     /// `ZPOPMIN`, `ZPOPMAX`.
     Pop { name: Bytes, count: Option<u64>, max: bool },
-    /// Any `ZSCAN` that [`Self::Scan`] can't represent.
+    /// The general form of `ZSCAN`, which can continue from a non-zero cursor. The simple form is
+    /// [`Self::Scan`].
     ScanFrom(MemberScan),
     /// `ZRANK` and `ZREVRANK` with `WITHSCORE`.
     RankAndScore { name: Bytes, member: Bytes, reverse: bool },
@@ -245,7 +247,8 @@ fn lex_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisErro
     let begin = parse_bound(&from)?;
     let end = parse_bound(&to)?;
 
-    // A range that starts at `+` or ends at `-` is empty.
+    // `+` is greater than every member and `-` is less than every member, so a range that starts at
+    // `+` or ends at `-` is empty.
     let is_empty = &*from == b"+" || &*to == b"-";
     Ok(if is_empty { SortedSpan::Nothing } else { SortedSpan::Names(begin, end) })
 }
@@ -256,7 +259,8 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
     let bounds = args.take(2)?;
     let rest = args.all();
 
-    // The options follow the bounds, so look ahead at them before parsing the bounds.
+    // `BYSCORE`, `BYLEX` and `REV` determine how the range's bounds are parsed, but they come after
+    // the bounds. So search for these options first.
     let has_option = |word: &str| rest.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
     let by_score = has_option("BYSCORE");
     let by_name = has_option("BYLEX");
@@ -281,7 +285,8 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
         _ => rank_span(&mut bound_args)?,
     };
 
-    // Remove the options that were handled above, and parse `LIMIT` and `WITHSCORES`.
+    // `BYSCORE`, `BYLEX` and `REV` are already handled. Remove them, and parse the remaining
+    // options, `LIMIT` and `WITHSCORES`.
     let is_range_mode = |arg: &&Bytes| {
         ["BYSCORE", "BYLEX", "REV"].iter().any(|mode| arg.eq_ignore_ascii_case(mode.as_bytes()))
     };
@@ -323,7 +328,8 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
     let mut changes = false;
     let mut increments = false;
 
-    // Consume the leading options, in any order.
+    // Parse the options of `ZADD`, such as `NX`. They come before the scores and members, in any
+    // order.
     loop {
         let flag = [
             ("NX", &mut when.absent),

@@ -67,11 +67,11 @@ pub enum SetWhen {
 /// The form of the reply to `SET` or one of its variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetAnswer {
-    /// `OK`, or nil if the value was not set.
+    /// The reply is `OK` if the value was set, and otherwise nil.
     Done,
     /// The old value.
     Old,
-    /// 1 if the value was set, otherwise 0.
+    /// The reply is the integer 1 if the value was set, and otherwise 0.
     Number,
 }
 

@@ -22,7 +22,8 @@ pub struct SigningKey {
     pub id: Arc<str>,
     /// The private key: RSA, as in PKCS #1 (DER).
     pub private: Hidden,
-    /// When the issuer starts signing with the key. The key is published earlier.
+    /// When the issuer starts signing with this key. The public key is already published before
+    /// that time.
     pub signs_from: UnixMs,
     /// When the key stops being published; `None` until another key replaces it.
     pub ends_at: Option<UnixMs>,
@@ -33,7 +34,7 @@ pub struct SigningKey {
 pub struct Issuer {
     /// The `iss` claim of everything that the issuer signs.
     pub url: Arc<str>,
-    /// The external base URL of the nodes' HTTP port.
+    /// The base URL under which external services reach the nodes' HTTP port.
     pub endpoints: Arc<str>,
     /// The signing keys, oldest first.
     pub keys: Vec<SigningKey>,

@@ -21,7 +21,8 @@ pub enum Delivery {
     Push {
         /// The receiver's URL.
         url: Arc<str>,
-        /// Value of the header `Authorization`, if any.
+        /// The `Authorization` header that the server sends to the receiver with each pushed event,
+        /// if any.
         authorization: Option<Hidden>,
     },
     /// OpenID Connect Back-Channel Logout. The receiver is an OAuth client, whose id is also the
@@ -83,18 +84,20 @@ pub struct Stream {
     pub delivery: Delivery,
     /// The event types as the receiver requested them. An empty list means all types.
     pub events: Vec<Arc<str>>,
-    /// The receiver's own description.
+    /// A free-text description of the stream, supplied by its receiver.
     pub description: Arc<str>,
     /// Whether the stream delivers events.
     pub status: Status,
-    /// The reason that was given for this status.
+    /// The free-text reason that was given when the stream's `status` was set.
     pub reason: Arc<str>,
     /// Whether the OAuth client uses pairwise subject identifiers. If so, logout tokens contain
     /// only the session id, and no subject.
     pub pairwise: bool,
-    /// Whether events identify users and tokens only in the `opaque` subject format.
+    /// Whether the stream's events identify users and tokens only in the `opaque` subject
+    /// identifier format of Shared Signals.
     pub opaque_subjects: bool,
-    /// Whether the owner has changed the push URL of a stream that an operator created.
+    /// Whether an operator created this stream, and the stream's `owner` has since changed the URL
+    /// to which events are pushed.
     pub redirected: bool,
 }
 
@@ -105,11 +108,13 @@ impl Stream {
     /// The size of the random id that a stream gets if a receiver creates it, before hex encoding.
     pub const RANDOM_ID_BYTES: usize = 16;
 
-    /// Returns whether the stream is subject to its owner's permissions. This is the case if the
-    /// owner, rather than an operator, created the stream or changed its push URL.
+    /// Returns whether the stream depends on the permissions of its `owner`. That is the case if
+    /// the owner, rather than an operator, created the stream or changed the URL to which events
+    /// are pushed.
     #[must_use]
     pub fn depends_on_owner(&self, id: &StreamId) -> bool {
-        // A stream that a receiver created is recognized by its random hexadecimal id.
+        // A stream gets a random hexadecimal id if its receiver creates it, so such an id shows
+        // that no operator created the stream.
         let has_random_id = hex::decode_array::<{ Self::RANDOM_ID_BYTES }>(id.as_str()).is_some();
         !self.owner.is_empty() && (has_random_id || self.redirected)
     }
@@ -120,9 +125,10 @@ impl Stream {
 pub struct Acknowledged {
     /// All events up to and including this position are acknowledged.
     pub through: EventPosition,
-    /// The state machine's time at the position `through`.
+    /// The state machine's timestamp for the event position in the field `through`.
     pub at: UnixMs,
-    /// Events after `through` that were acknowledged out of order, in ascending order.
+    /// The events later than `through` that the receiver has already acknowledged, sorted by
+    /// position.
     pub ahead: Vec<EventPosition>,
 }
 
@@ -141,25 +147,27 @@ impl Acknowledged {
 pub struct EventPosition {
     /// The command that caused the event.
     pub position: Position,
-    /// The index of the event within its command.
+    /// The index of this event among all events that the same command caused.
     pub part: u64,
 }
 
 impl EventPosition {
-    /// Returns the last possible event position of a command.
+    /// Returns the highest `EventPosition` that any event of the command at `position` can have.
     #[must_use]
     pub fn last_in_command(position: Position) -> Self {
         Self { position, part: u64::MAX }
     }
 
-    /// Returns the position of the latest command that can have no events after `self`. This is
-    /// `self.position` if `part` is at its maximum, and otherwise the position before it.
+    /// Returns the position of the latest command whose events are all known to be at or before
+    /// `self`. That is `self.position` if `self.part` is `u64::MAX`. Otherwise the command at
+    /// `self.position` may have further events, so the result is the preceding position.
     #[must_use]
     pub fn last_complete_command(self) -> Position {
         Position(self.position.0.saturating_sub(u64::from(self.part != u64::MAX)))
     }
 
-    /// Returns the next possible event position.
+    /// Returns the `EventPosition` that directly follows `self`, whether or not an event exists
+    /// there.
     #[must_use]
     pub fn next(self) -> Self {
         match self.part.checked_add(1) {
@@ -168,7 +176,8 @@ impl EventPosition {
         }
     }
 
-    /// Returns the previous possible event position.
+    /// Returns the `EventPosition` that directly precedes `self`, whether or not an event exists
+    /// there.
     #[must_use]
     pub fn previous(self) -> Self {
         match self.part.checked_sub(1) {

@@ -48,7 +48,8 @@ macro_rules! table {
             v1::TransactOperation { operation: Some(operation) }
         }
 
-        /// Decodes an operation as a standalone write. Also returns its field name for errors.
+        /// Decodes one operation of a transaction in the same way as a standalone write. Also
+        /// returns the operation's protobuf field name, for use in error messages.
         pub(super) fn decode_request(
             operation: Operation,
         ) -> (&'static str, Result<Write, Violation>) {

@@ -37,7 +37,8 @@ pub struct Transacted {
 pub enum BranchResult {
     /// All operations took effect. Contains their responses, in order.
     Committed(Vec<PartAnswer>),
-    /// One operation was refused, or its rotation was superseded. None took effect.
+    /// None of the transaction's operations took effect, because one operation was refused, or
+    /// tried to rotate a superseded token.
     Aborted {
         /// The operation's index in its branch.
         operation: u32,
@@ -49,7 +50,8 @@ pub enum BranchResult {
 /// Builds the request.
 #[must_use]
 pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
-    // There is one MAC slot per operation: first for `then`, and then for `otherwise`.
+    // The header has one optional token MAC per operation. The entries for the `then` branch come
+    // first, followed by the entries for the `otherwise` branch.
     let mut macs = header.macs_of_parts().iter();
     let mut encode_branch = |parts: &[Part]| {
         let parts = parts
@@ -157,7 +159,8 @@ fn decode_part(pb: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violati
     result.map_err(|violation| prefix_path(field, violation))
 }
 
-/// Always fails, because a transaction needs [`encode_response_with_parts`].
+/// Always returns an internal error. A transaction's response can't be encoded without its list of
+/// operations, so call [`encode_response_with_parts`] instead.
 pub(crate) fn encode_response(_: Done, _: Option<&Mac>) -> Result<v1::TransactResponse, Failure> {
     Err(internal_error("cannot encode a transaction's response without its operations"))
 }
@@ -202,8 +205,8 @@ pub fn encode_response_with_parts(
 /// Returns the refusal of the whole transaction, or of the operation that aborted it. Returns
 /// `None` if the transaction committed.
 pub(crate) fn refusal(response: &v1::TransactResponse) -> Option<&v1::Refusal> {
-    /// A superseded rotation aborts its transaction without a refusal, so it is reported as
-    /// `SPENT`.
+    /// The refusal to report if a transaction was aborted because it tried to rotate a superseded
+    /// token. That outcome has no refusal code of its own, so it is reported as `SPENT`.
     static SUPERSEDED: LazyLock<v1::Refusal> =
         LazyLock::new(|| v1::Refusal { code: Code::Spent.into(), ..v1::Refusal::default() });
 
