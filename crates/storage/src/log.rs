@@ -125,7 +125,8 @@ impl Default for LogOptions {
 pub struct LogState {
     /// Index of the first entry.
     pub first: Option<u64>,
-    /// Index of the last entry. `None` if there are no entries, also after a purge.
+    /// The index of the last entry, or `None` if the log is new or all its entries have been
+    /// removed.
     pub last: Option<u64>,
     /// The last purged index, and the log id that the caller passed with it.
     pub purged: Option<(u64, Bytes)>,
@@ -157,7 +158,7 @@ pub struct LogStats {
     pub entries: u64,
     /// Number of segment files in use.
     pub segments: usize,
-    /// Bytes of entries in memory.
+    /// The size of the log entries that are cached in memory, in bytes.
     pub cache_bytes: usize,
     /// Bytes still free in the segment that is being written.
     pub remaining_bytes: u64,
@@ -265,8 +266,8 @@ impl RaftLog {
         self.inner.shared.submit(Op::Purge(upto, log_id), Some(done));
     }
 
-    /// Switches to a new segment, so that purging all current entries also deletes their files.
-    /// Does nothing unless [`RaftLog::can_seal`].
+    /// Makes the log continue in a new segment file, so that purging all current entries also
+    /// deletes their files. Does nothing if [`RaftLog::can_seal`] is false.
     pub fn seal(&self, done: WriteCallback) {
         self.inner.shared.submit(Op::Seal, Some(done));
     }
@@ -314,14 +315,14 @@ impl RaftLog {
         self.inner.shared.stats()
     }
 
-    /// Returns the bytes written to the log from entry `index` on.
+    /// Returns how many bytes the entry `index` and all later records occupy in the log's files.
     #[must_use]
     pub fn bytes_since(&self, index: u64) -> u64 {
         self.inner.shared.index.lock().bytes_since(index)
     }
 
-    /// Returns the first index to keep if the log should occupy at most `bytes`. Only whole
-    /// segments are counted, starting with the newest.
+    /// Returns the lowest log index that can be kept if the log may occupy at most `bytes`. The
+    /// result keeps as many of the newest segments as fit completely.
     #[must_use]
     pub fn first_within(&self, bytes: u64) -> u64 {
         self.inner.shared.index.lock().first_within(bytes)

@@ -63,7 +63,7 @@ pub enum OwnershipError {
         dir: PathBuf,
         /// The node that the directory belongs to.
         node: u64,
-        /// The cluster of that node.
+        /// The cluster that the data directory belongs to.
         cluster: jeton_core::ids::ClusterId,
     },
     /// The log or the state comes from another data directory: that of another node, or an earlier
@@ -82,7 +82,7 @@ pub enum OwnershipError {
         dir: PathBuf,
         /// The node that the directory belongs to.
         node: u64,
-        /// The cluster of that node.
+        /// The cluster that the data directory belongs to.
         cluster: jeton_core::ids::ClusterId,
     },
     /// The log or the state has data, but according to the `STAMP` file the node never took part in
@@ -192,7 +192,8 @@ impl NodeDirs<'_> {
         let incarnation = stamp.incarnation.unwrap_or(new_incarnation);
         let expected_owner = encode(stamp, incarnation);
 
-        // The stamp must come last, or a crash in between would look like a lost log.
+        // Write the incarnation to the `STAMP` file last. If a crash left it in the `STAMP` file
+        // but not in the log, the next start would conclude that the log was lost.
         if log.state().owner.as_ref() != Some(&expected_owner) {
             log.save_owner(expected_owner.clone())?;
         }
@@ -232,8 +233,8 @@ impl NodeDirs<'_> {
     }
 }
 
-/// Encodes the owner record. It is only compared, never decoded, so a flipped bit counts as a
-/// different owner.
+/// Encodes the bytes that identify the node that owns a log or state. These bytes are only compared
+/// and never decoded, so a corrupted copy looks like a different owner.
 fn encode(stamp: Stamp, incarnation: Incarnation) -> Bytes {
     [&MAGIC[..], &stamp.cluster.0, &stamp.node.to_le_bytes(), &incarnation.0].concat().into()
 }

@@ -111,13 +111,13 @@ use layers::{Layers, Writes};
 use sled_engine::SledEngine;
 use sled_rows::SledRows;
 
-/// Even when memory is scarce, the limit for writes that await a checkpoint is not reduced below
-/// this size, so that a few large entries still fit.
+/// The lowest value to which `overlay_bytes_max`, the limit for buffered writes, is reduced when
+/// memory is scarce. It leaves space for a few large log entries.
 const OVERLAY_BYTES_MIN: usize = 16 << 20;
 
-/// A checkpoint is due after this many writes, however little memory they take. This bounds the
-/// startup time: a node replays all writes since the last checkpoint, and needs about a second for
-/// this many.
+/// The number of writes after which a checkpoint is due, however little memory they take. It bounds
+/// the startup time, because a node replays all writes since the last checkpoint. Replaying this
+/// many takes about a second.
 pub const CHECKPOINT_WRITES: usize = 150_000;
 
 /// The store from which a node reads its rows. Both engines write the same redo and base files.
@@ -186,7 +186,8 @@ impl Default for StateOptions {
 }
 
 impl StateOptions {
-    /// Reduces the overlays' limits, so that most of the memory is left for reads.
+    /// Lowers the limits for buffered writes if necessary, so that most of `memory_bytes` remains
+    /// for caching rows.
     fn fit_to_memory(self) -> Self {
         let limit = (self.memory_bytes / 4).max(OVERLAY_BYTES_MIN);
         let overlay_bytes_max = self.overlay_bytes_max.min(limit);
@@ -204,13 +205,14 @@ struct Location {
 struct Inner {
     location: Location,
     options: StateOptions,
-    /// Memory taken by the rows changed since the base file, as of the last checkpoint. It is a
-    /// copy that can be read without locking `layers`.
+    /// The memory taken by the rows that have changed since the base file was built, as of the last
+    /// checkpoint. The value is copied from `layers`, so that it can be read without that lock.
     changes_bytes: AtomicUsize,
     layers: RwLock<Layers>,
     gate: Gate,
     sled: Mutex<SledEngine>,
-    /// Held while a base is built or installed. Locked before `durable`.
+    /// This lock is held while a base file is built or installed. Always acquire it before
+    /// `durable`.
     building: Mutex<()>,
     /// Set while a base from another node is being installed. It aborts a running base build, whose
     /// result would be obsolete.
@@ -409,13 +411,14 @@ impl State {
         assert!(previous_index < Some(marker.index), "entry {} is applied twice", marker.index);
         layers.merge(writes, marker);
 
-        // Report the size while still holding the lock. Otherwise a checkpoint could finish first,
-        // this call would overwrite its smaller size with a stale one, and the next entry would
-        // wait forever.
+        // Report the size of the buffered writes while still holding the lock. Otherwise a
+        // checkpoint could finish in between and report a smaller size. This call would overwrite
+        // that with the stale size, and the next log entry would wait for memory forever.
         self.update_backpressure(&layers);
     }
 
-    /// Reports the overlays' size, and whether a checkpoint is due, to the backpressure gate.
+    /// Publishes the size of the buffered writes and whether a checkpoint is due. The writer and
+    /// the checkpointer wait on these values.
     fn update_backpressure(&self, layers: &Layers) {
         let bytes = layers.bytes();
         let options = &self.inner.options;
@@ -429,17 +432,19 @@ impl State {
     /// needs. Evicts cached frames of the base file that no longer fit into memory.
     fn update_accounting(&self) {
         let layers = self.layers();
-        // Report the size while holding the lock, so that a stale size can't overwrite a newer one.
+        // Report the size of the buffered writes while holding the lock, so that a stale size can't
+        // overwrite a newer one.
         self.update_backpressure(&layers);
         self.inner.changes_bytes.store(layers.changes().bytes, Ordering::Relaxed);
 
-        // The next base may reuse the space of the fallback files.
+        // Don't reserve the space that the previous base file and its redo files occupy. They can
+        // be deleted if the next base file needs that space.
         let fallback_bytes = self.inner.fallback_bytes.load(Ordering::Acquire);
         let needed = next_base_bytes(&layers).saturating_sub(fallback_bytes);
         self.inner.reserved_disk_bytes.store(needed, Ordering::Release);
 
-        // Reserve at least one checkpoint's worth of memory, because the next overlay grows while
-        // the current one is being written.
+        // Reserve at least `checkpoint_bytes` for buffered writes, because new writes accumulate
+        // while a checkpoint is being written.
         let reserved_memory =
             layers.bytes().max(self.inner.options.checkpoint_bytes) + layers.pinned_bytes();
         let rows = Arc::clone(layers.rows());

@@ -38,7 +38,7 @@ fn stamp_is_durable_idempotent_and_immutable() {
     let data = open(&disk, ExpectedOwner { cluster: Some(OUR_CLUSTER), node: Some(3) }).unwrap();
     assert_eq!(data.current_stamp(), Some(our_stamp(3)));
 
-    // Stamping again succeeds only with the same cluster and node.
+    // Writing the `STAMP` file again only succeeds with the same cluster id and node id.
     data.stamp(OUR_CLUSTER, 3).unwrap();
     assert!(matches!(data.stamp(OUR_CLUSTER, 4), Err(DataDirError::OtherNode { found: 3, .. })));
     assert!(matches!(data.stamp(OTHER_CLUSTER, 3), Err(DataDirError::OtherCluster { .. })));
@@ -206,7 +206,8 @@ fn incarnation_is_durable_idempotent_and_immutable() {
 
 #[test]
 fn crash_anywhere_while_stamping_leaves_nothing_or_the_whole_stamp() {
-    // Stop the disk after 0, 1, 2, … calls, until stamping finishes first.
+    // Make the disk fail after 0, 1, 2, … calls, until the `STAMP` file is completely written
+    // before the failure.
     let mut calls = 0;
     loop {
         let mut outcomes = Vec::new();
@@ -219,7 +220,8 @@ fn crash_anywhere_while_stamping_leaves_nothing_or_the_whole_stamp() {
             finished = !disk.stopped();
 
             if seed % 2 == 1 {
-                // Kill and restart first: a stamp that the restart sees must survive a power cut.
+                // Before the power cut, kill and restart the process. If the restarted process sees
+                // the `STAMP` file, that file must also survive the power cut.
                 disk.crash(Loss::Nothing);
                 must_have_stamp |= open(&disk, EXPECT_ANY).unwrap().current_stamp().is_some();
             }

@@ -247,9 +247,10 @@ fn the_stamp_makes_older_releases_refuse_encrypted_files() {
     assert!(!matches!(format(&populated_disk(&["a"])), Err(DataDirError::NewerFormat { .. })));
 }
 
-/// Restarts a node that ran with `old_keys` with `transition_keys`, and cuts the power at each disk
-/// call of the re-encryption. Once that is complete, `final_keys` must open the directory.
-/// `ends_encrypted` is whether the files must then be free of plaintext.
+/// Tests a change of encryption keys under power cuts. A node first runs with `old_keys`, and is
+/// then restarted with `transition_keys`. The power is cut at each disk call of the re-encryption.
+/// Afterwards `final_keys` must open the directory, and if `ends_encrypted` is set, no file may
+/// contain plaintext.
 fn change_with_power_cuts(
     old_keys: &[&str],
     transition_keys: &[&str],
@@ -424,11 +425,13 @@ fn key_change_waits_for_login_history_to_be_rekeyed() {
     disk.create_dir_all(&logins).unwrap();
     write_file(&disk, &logins.join("KEY"), &[7; 32]);
 
-    // The change can't finish while the history's key file is in plaintext.
+    // The switch to encryption can't finish while the key file of the history of logins is still in
+    // plaintext.
     let node = Node::start(&disk, &["a"]).unwrap();
     assert!(!node.replace_files().unwrap());
 
-    // Nor can it finish while `REKEYING` exists, even though the key file is now encrypted.
+    // The switch to encryption also can't finish while the file `REKEYING` exists, even though the
+    // key file is now encrypted.
     write_file(&disk, &logins.join("REKEYING"), b"");
     jeton_storage::disk::replace(node.disk.as_ref(), &logins.join("KEY"), &[8; 33]).unwrap();
     assert!(!node.replace_files().unwrap());

@@ -143,7 +143,8 @@ fn node_with_lost_state_can_start_from_its_log() {
     Node::start(&disk, 2, true).unwrap();
 }
 
-/// The other directory has the same cluster and node id, but a different incarnation.
+/// The other directory has the same cluster id and node id. Only its incarnation differs, which is
+/// the random number that identifies each data directory.
 #[test]
 fn log_or_state_from_another_data_directory_is_refused() {
     let other = MemDisk::new();
@@ -175,7 +176,8 @@ fn stale_stamp_with_a_used_log_is_refused() {
     data.stamp(CLUSTER, 3).unwrap();
     drop(data);
 
-    // Save the stamp before it has an incarnation, and restore it after the node has voted.
+    // Copy the `STAMP` file before the node has joined consensus, and put that old copy back after
+    // the node has voted.
     let old_stamp = disk.content(&dir().join("STAMP")).unwrap();
     Node::start(&disk, 1, false).unwrap().vote(1).unwrap();
     disk.damage(&dir().join("STAMP"), |bytes| bytes.clone_from(&old_stamp));

@@ -184,8 +184,8 @@ fn tampered_header_or_excessive_cost_is_refused() {
         decrypt(&tampered, "right").unwrap_err()
     };
 
-    // Byte 9 of the header is the version's low byte, byte 10 the cost, and byte 11 begins the
-    // salt.
+    // In the header, byte 9 is the low byte of the format version, byte 10 is the key derivation
+    // cost, and the salt starts at byte 11.
     for cost in [0, 19, 63, 255] {
         assert!(matches!(error_with_byte(10, cost), SealedError::TooCostly { .. }));
     }

@@ -28,8 +28,8 @@ use jeton_storage::state::{Marker, State, StateEngine, StateOptions};
 use story::store::Store;
 use story::{Story, run};
 
-/// The number of transcript lines between two restarts. With a few lines, some replies are computed
-/// from memory and some from files.
+/// The number of transcript lines between two restarts of the store. It is small but greater than
+/// 1, so that some replies are computed from rows in memory and others from files.
 const LINES_PER_RESTART: u32 = 4;
 /// The number of transcript lines between two restarts with sled, which is slow to open.
 /// Checkpoints still run every [`LINES_PER_RESTART`] lines.

@@ -61,8 +61,8 @@ impl Handshake {
 pub struct IncomingConnection {
     state: State,
     probation: Option<Arc<Probation>>,
-    /// A future that resolves when the probation is over: to `true` if the connection must be
-    /// closed. `None` if no probation is in progress.
+    /// Resolves to `true` if the connection must be closed because its caller failed to identify
+    /// itself, and to `false` if it may stay open. `None` if no identification is pending.
     probation_outcome: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     handshake: Arc<Handshake>,
     callers: Callers,
@@ -144,8 +144,8 @@ impl IncomingConnection {
         std::future::poll_fn(|cx| self.poll_open(cx)).await
     }
 
-    /// Returns an error if the connection has failed its probation. While the probation is in
-    /// progress, registers the task to be woken when it is over.
+    /// Fails if the connection timed out or was evicted before its caller identified itself. While
+    /// that is still undecided, registers the task to be woken when it is decided.
     fn check_probation(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let Some(Poll::Ready(failed)) =
             self.probation_outcome.as_mut().map(|outcome| outcome.as_mut().poll(cx))
@@ -266,7 +266,7 @@ async fn send_refusal(mut stream: TcpStream, refusal: Vec<u8>, probation: Option
     };
     let respond = timeout(REFUSAL_TIMEOUT, respond);
 
-    // Ignore errors, because the caller may already have disconnected.
+    // Ignore any error from sending the response, because the caller may already have disconnected.
     let Some(probation) = probation else { return drop(respond.await) };
     tokio::select! {
         biased;
@@ -341,7 +341,8 @@ impl AsyncRead for IncomingConnection {
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         };
 
-        // During the probation, received bytes count towards the port's memory limit.
+        // Until the caller has identified itself, the bytes that it sends count towards the port's
+        // memory limit.
         if let (Some(_), Some(probation)) = (&self.probation_outcome, &self.probation)
             && result.is_ready()
         {
@@ -383,7 +384,7 @@ impl AsyncWrite for IncomingConnection {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // While an HTTP/1 server waits for its handler, it calls only `poll_flush`. So this method
-        // must detect a failed probation, too.
+        // must also detect that an unidentified connection has timed out or was evicted.
         self.check_probation(cx)?;
         match &mut self.state {
             State::Open(stream) => Pin::new(stream).poll_flush(cx),

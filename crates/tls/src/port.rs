@@ -64,7 +64,8 @@ impl Port {
     /// Returns a [`TlsError`] if a file is unusable. The port then keeps its old configuration,
     /// except that a readable revocation list still takes effect.
     pub fn reload(&self) -> Result<bool, TlsError> {
-        // Apply revocations even if other files can't be used.
+        // Load the certificate revocation list first, so that it takes effect even if the
+        // certificate or key file is unusable.
         let authorities = &self.files.authorities;
         if !authorities.as_os_str().is_empty() {
             let revoked = RevokedCertificates::read(authorities, &read_pem_file(authorities)?)?;

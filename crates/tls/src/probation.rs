@@ -30,20 +30,22 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Timeout for a caller to identify itself. It is long, because connection pools connect before
-/// they have a request.
+/// The timeout for a caller to identify itself. It is long because connection pools open
+/// connections before they have a request to send.
 pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(45);
 /// Time for in-flight requests to finish after [`IDENTIFY_TIMEOUT`] has expired.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes per connection that are exempt from the shared memory limit: enough for a typical request.
+/// The memory that each unidentified connection may use without counting towards the port's memory
+/// limit. It is enough for a typical request.
 const EXEMPT_BYTES: usize = 4 * 1024;
-/// An evicted connection that has sent data stays open until it reaches this age, so that it can
-/// finish its first request.
+/// How long after it was accepted an evicted connection may stay open, if it has sent data. This
+/// gives it time to finish its first request.
 const REQUEST_GRACE: Duration = Duration::from_millis(100);
-/// An evicted TLS connection may stay open until it reaches this age, because its handshake takes
-/// several round trips.
+/// How long after it was accepted an evicted TLS connection may stay open. This gives it time to
+/// finish its handshake, which takes several round trips.
 const HANDSHAKE_GRACE: Duration = Duration::from_secs(2);
-/// Delay that lets a connection read data that has already arrived, or write its closing message.
+/// A short delay while a connection is being closed. It lets the server read data that has already
+/// arrived, or send its closing message.
 const IO_DELAY: Duration = Duration::from_millis(2);
 
 /// Tracks the open connections of a port, and evicts those of unidentified callers when a limit is
@@ -69,10 +71,10 @@ struct Counts {
     /// The connections whose callers have not identified themselves yet, by connection number, and
     /// so oldest first.
     pending: BTreeMap<u64, PendingConnection>,
-    /// The number of connections on probation per address.
+    /// The number of unidentified connections from each IP address.
     addresses: BTreeMap<Option<IpAddr>, usize>,
-    /// The total memory of the connections on probation, excluding the first [`EXEMPT_BYTES`] of
-    /// each.
+    /// The total memory used by connections whose callers have not identified themselves. The first
+    /// [`EXEMPT_BYTES`] of each connection are not counted.
     bytes: usize,
 }
 
@@ -82,7 +84,8 @@ struct PendingConnection {
     bytes: usize,
 }
 
-/// The stages of a probation. A connection only moves forward in this order.
+/// The stages of a connection whose caller must identify itself. A connection never returns to an
+/// earlier stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     /// The caller has not identified itself yet.
@@ -104,11 +107,12 @@ pub struct Probation {
     number: u64,
     opened_at: Instant,
     stage: watch::Sender<Stage>,
-    /// Whether the connection has ever reached [`Stage::Passed`]. Unlike `stage`, this can be read
-    /// without a lock.
+    /// Whether the caller has ever identified itself ([`Stage::Passed`]). Unlike `stage`, this flag
+    /// can be read without a lock.
     has_passed: AtomicBool,
     eviction_signal: Notify,
-    /// Whether the connection was evicted for its memory use, and so gets no grace period.
+    /// Whether the connection was evicted because of its memory use. It then gets no extra time to
+    /// finish its handshake or first request.
     is_too_large: AtomicBool,
     has_tls: AtomicBool,
     is_idle: AtomicBool,
@@ -143,8 +147,9 @@ impl Counts {
         Some(connection)
     }
 
-    /// Evicts the oldest connection on probation that was accepted before `number`. If one address
-    /// has more than half of the connections on probation, only its connections are candidates.
+    /// Evicts the oldest unidentified connection among those that were accepted before connection
+    /// `number`. If one IP address has more than half of all unidentified connections, only a
+    /// connection from that address is evicted.
     fn evict_before(&mut self, number: u64) {
         let dominant_address =
             self.addresses.iter().find(|(_, count)| **count > self.pending.len() / 2);
@@ -160,9 +165,9 @@ impl Counts {
 }
 
 impl OpenConnections {
-    /// Creates the tracker for a port. It allows `capacity` open connections, plus `closing`
-    /// sockets that are being closed. Connections on probation may use `bytes_max` of memory in
-    /// total.
+    /// Creates the connection tracker for a port. It allows `capacity` open connections, plus
+    /// `closing` sockets that are being closed. The connections of unidentified callers may use
+    /// `bytes_max` of memory in total.
     #[must_use]
     pub fn new(capacity: usize, closing: usize, bytes_max: usize) -> Arc<Self> {
         let sockets = Semaphore::new(capacity + closing);
@@ -189,15 +194,15 @@ impl OpenConnections {
         self.counts.lock().open_count()
     }
 
-    /// Evicts the oldest connection on probation. Call this when the process has run out of file
-    /// descriptors.
+    /// Evicts the oldest connection whose caller has not identified itself. Call this when the
+    /// process has run out of file descriptors.
     pub fn evict_oldest(&self) {
         self.counts.lock().evict_before(u64::MAX);
     }
 
-    /// Registers a new connection and starts its probation. If the port is then over its capacity,
-    /// evicts a connection on probation. Call [`Probation::release`] when the connection is
-    /// dropped.
+    /// Registers a new connection, whose caller must now identify itself in time. If the port is
+    /// then over its capacity, evicts an unidentified connection. Call [`Probation::release`] when
+    /// the connection is dropped.
     #[must_use]
     pub fn admit(
         self: &Arc<Self>,
@@ -239,8 +244,8 @@ impl Probation {
     }
 
     /// Records that the caller has identified itself, unless the connection is already closed. If
-    /// more than `open_max` connections are open, evicts an older connection that is still on
-    /// probation.
+    /// more than `open_max` connections are open, evicts an older connection whose caller is still
+    /// unidentified.
     pub fn pass(&self, open_max: usize) {
         let mut counts = self.port.counts.lock();
         if self.advance(Stage::Passed) {
@@ -268,7 +273,8 @@ impl Probation {
         self.socket.lock().take();
     }
 
-    /// Marks the connection as idle, which exempts it from the timeout, but not from eviction.
+    /// Sets whether the connection is idle. An idle connection is exempt from [`IDENTIFY_TIMEOUT`],
+    /// but can still be evicted.
     pub fn set_idle(&self, is_idle: bool) {
         self.is_idle.store(is_idle, Ordering::Relaxed);
     }
@@ -278,8 +284,8 @@ impl Probation {
         self.change(|connection| connection.address = Some(address));
     }
 
-    /// Counts `bytes` of this connection's memory towards the limit that all connections on
-    /// probation share. Exceeding the limit evicts connections.
+    /// Counts `bytes` of this connection's memory towards the limit that all unidentified
+    /// connections share. If the limit is exceeded, connections are evicted.
     pub fn charge_memory(&self, bytes: usize) {
         self.change(|connection| connection.bytes += bytes);
     }
@@ -289,7 +295,7 @@ impl Probation {
         self.change(|connection| connection.bytes = connection.bytes.saturating_sub(bytes));
     }
 
-    /// Returns the number of bytes that the caller has sent during the probation.
+    /// Returns the number of bytes that the caller sent before it identified itself.
     #[must_use]
     pub fn received(&self) -> usize {
         self.received_bytes.load(Ordering::Relaxed)
@@ -312,12 +318,14 @@ impl Probation {
         self.wait_for_stage(|stage| stage >= Stage::Closed).await;
     }
 
-    /// Waits until the probation is over. Returns `true` if the connection must be dropped.
+    /// Waits until the connection is identified, closed or released. Returns `true` if the
+    /// connection must be dropped.
     pub(crate) async fn fails(&self) -> bool {
         self.wait_for_stage(|stage| stage >= Stage::Passed).await == Stage::Closed
     }
 
-    /// Records received bytes. They count as memory, since an unfinished request may buffer them.
+    /// Records that the caller has sent `bytes` more bytes. They count towards the memory limit,
+    /// because the server may have to buffer them until the request is complete.
     pub(crate) fn record_received(&self, bytes: usize) {
         self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.charge_memory(bytes);
@@ -333,8 +341,9 @@ impl Probation {
         stages.wait_for(|stage| is_reached(*stage)).await.map_or(Stage::Released, |stage| *stage)
     }
 
-    /// Advances to stage `to`, unless the connection has already reached that stage or its
-    /// probation is over. Returns whether the stage changed.
+    /// Moves the connection to the stage `to`, and returns whether the stage changed. Does nothing
+    /// if the connection has already reached `to`, or if it is already identified, closed or
+    /// released.
     fn advance(&self, to: Stage) -> bool {
         self.stage.send_if_modified(|stage| {
             let advances = *stage < to.min(Stage::Passed);
@@ -345,8 +354,9 @@ impl Probation {
         })
     }
 
-    /// Updates this connection's accounting. While the shared memory limit is exceeded, evicts the
-    /// oldest connections that count towards it.
+    /// Applies `change` to the port's record of this connection. Then, while unidentified
+    /// connections exceed their shared memory limit, evicts the oldest one that uses more than
+    /// [`EXEMPT_BYTES`].
     fn change(&self, change: impl FnOnce(&mut PendingConnection)) {
         let mut counts = self.port.counts.lock();
         let Some(mut connection) = counts.remove(self.number) else { return };
@@ -363,7 +373,8 @@ impl Probation {
         }
     }
 
-    /// Closes the connection on timeout or eviction, unless it passes its probation first.
+    /// Closes the connection when it times out or is evicted, unless its caller identifies itself
+    /// first.
     async fn supervise(self: Arc<Self>) {
         let timeout_path = async {
             sleep_until(self.opened_at + IDENTIFY_TIMEOUT).await;
@@ -379,16 +390,17 @@ impl Probation {
             sleep(IO_DELAY).await;
 
             let has_tls = self.has_tls.load(Ordering::Relaxed);
-            // Only a connection that has sent something gets a grace period. Closing silent
-            // connections at once keeps a flood of them from delaying other callers.
+            // Only a connection that has sent data gets extra time before it is closed. Connections
+            // that have sent nothing are closed at once, so that a flood of them can't delay other
+            // callers.
             if has_tls || self.received() > 0 {
                 let handshake_permit =
                     has_tls.then(|| self.port.handshakes.try_acquire().ok()).flatten();
                 let deadline = self.opened_at
                     + handshake_permit.as_ref().map_or(REQUEST_GRACE, |_| HANDSHAKE_GRACE);
 
-                // The shared memory limit no longer covers an evicted connection. So the grace
-                // period stops early if the connection uses too much memory.
+                // An evicted connection no longer counts towards the port's memory limit. So check
+                // its memory here, and close it before the deadline if it uses too much.
                 while Instant::now() < deadline && self.uses_little_memory() {
                     sleep_until(deadline.min(Instant::now() + REQUEST_GRACE)).await;
                 }
@@ -400,7 +412,8 @@ impl Probation {
 
         tokio::select! {
             biased;
-            // The probation is already over: the connection has passed or was released.
+            // Stop supervising: the caller has identified itself, or the connection no longer
+            // counts towards the port's limits.
             _ = self.fails() => return,
             () = timeout_path => {}
             () = eviction_path => {}
@@ -470,14 +483,17 @@ mod tests {
             [false, true, true, false]
         );
 
-        // Passing with a lower limit evicts `b`, because no address dominates any more.
+        // A caller identifies itself with a limit of 3 open connections, so one connection is
+        // evicted. No address has a majority any more, so the oldest unidentified connection, `b`,
+        // is chosen.
         flood[99].pass(3);
         assert_eq!(which_are_closed(&[&identified, &b, &flood[98]]).await, [false, true, false]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_evicted_caller_may_finish_its_first_request_or_its_handshake() {
-        // The port has one slot and one handshake permit, so all but the newest are evicted.
+        // The port allows one open connection, so all but the newest are evicted. Only one evicted
+        // connection at a time gets extra time for its TLS handshake.
         let port = OpenConnections::new(1, 2, 1 << 20);
         let [silent, plain, tls, more_tls, _newest] = [1; 5].map(|host| connect_from(&port, host));
         plain.record_received(1);

@@ -15,17 +15,18 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
-/// Seconds before a wait is first logged.
+/// How many seconds a blocking call may take before the first "still waiting" warning is logged.
 const FIRST_LOG_DELAY_S: u64 = 5;
-/// Seconds between further log messages about the same wait.
+/// The seconds between repeated "still waiting" warnings about the same blocking call.
 const LOG_INTERVAL_S: u64 = 30;
-/// The maximum number of detached threads for one kind of work. It is more than one, because a new
-/// attempt may succeed while an older attempt hangs.
+/// The maximum number of threads that [`run_detached`] runs at once for the same `kind` of task. It
+/// is more than one, because a new attempt may succeed while an older attempt hangs.
 const THREADS_PER_KIND_MAX: usize = 4;
 
 static WAITS: Mutex<Waits> = Mutex::new(Waits::new());
 static FALLBACK_PRINTER: OnceLock<fn(&str)> = OnceLock::new();
-/// For each kind of work that is currently running, the semaphore that limits its threads.
+/// For each `kind` of blocking task that [`run_detached`] is currently running, the semaphore that
+/// limits the number of its threads.
 static THREAD_PERMITS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
 
 /// A guard to hold during a blocking call. A "still waiting" warning is logged periodically until
@@ -53,7 +54,8 @@ impl Wait {
         Self(waits.begin(description, advice))
     }
 
-    /// Starts to track a wait for access to the file at `path`.
+    /// Starts tracking a blocking access to the file at `path`, so that a warning is logged if it
+    /// takes long.
     pub fn for_file(path: &Path) -> Self {
         let advice = "check that its disk or mount responds; if it is a pipe, check the program at \
                       its other end";
@@ -78,8 +80,9 @@ impl Waits {
         self.last_id
     }
 
-    /// Advances all waits by a second, and returns the log lines that are due. Among waits with the
-    /// same description, only the oldest is logged.
+    /// Adds one second to the elapsed time of each tracked blocking call, and returns the warnings
+    /// that are now due. If several calls have the same description, only the oldest gets a
+    /// warning.
     fn tick(&mut self) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let mut lines = Vec::new();
@@ -192,7 +195,8 @@ mod tests {
 
         assert_eq!(run_detached("other", || 7).await.unwrap(), 7);
 
-        // A send succeeds only if its work got a thread. Queued work was dropped at its timeout.
+        // Count the tasks that got a thread: only they still hold their channel's receiver, so only
+        // sends to them succeed. The tasks that were still queued were dropped when they timed out.
         let running = stuck.iter().filter(|release| release.send(()).is_ok()).count();
         assert_eq!(running, THREADS_PER_KIND_MAX);
         assert_eq!(run_detached("stuck", || 8).await.unwrap(), 8);

@@ -261,7 +261,8 @@ async fn revoked_certificate_is_refused_immediately() {
     assert!(error.contains("the caller's certificate, which was revoked"), "{error}");
     assert!(server.await.unwrap().is_err());
 
-    // A renewed certificate is accepted. A node's revoked certificate is refused by its clients.
+    // A renewed client certificate is accepted. After that, check that clients refuse a node whose
+    // certificate is revoked.
     let renewed = ca.files("web", Purpose::Client, &["web.example"]);
     let (uri, _server) = spawn_server(&port).await;
     ping(client(renewed.clone(), None), &uri).await.unwrap();

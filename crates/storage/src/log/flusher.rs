@@ -26,10 +26,12 @@ use super::{LogOptions, LogState, LogStats, WriteCallback, read_run, record};
 use crate::background;
 use crate::disk::Disk;
 
-/// When the disk is full, 1/16 of a segment is reserved for records other than entries.
+/// When the disk is full, the segment size divided by this number is reserved for records other
+/// than log entries, such as votes and purges.
 const RESERVED_SEGMENT_DIVISOR: u64 = 16;
-/// Idle time after which the log writes a sync marker, a record that tells recovery that the last
-/// batch was fsynced. A busy log needs no markers, because each batch reports the previous fsync.
+/// How long the log must be idle before it writes a sync marker. That record proves to recovery
+/// that the last batch was fsynced. A busy log needs no markers, because each batch records how
+/// much of the segment was fsynced before it.
 const SYNC_MARKER_DELAY: Duration = Duration::from_millis(5);
 
 /// The parts of the log that its callers share with the flusher thread.
@@ -93,7 +95,8 @@ impl Shared {
         let reserved = if is_encrypted { ENCRYPTED_RESERVED_BYTES } else { RESERVED_BYTES };
         let is_simulated = !options.inline && background::is_simulated();
 
-        // Ignore a blank segment with outdated encryption: a new one will replace its file.
+        // Don't use a preallocated segment whose encryption differs from the current setting. The
+        // allocator will create that segment again.
         let blank = recovered.blank.filter(|(_, file)| !file.outdated);
         let spare = SegmentAllocator::new(disk, dir.into(), segment_bytes, options.inline, blank);
         let spare = Arc::new(spare);
@@ -187,7 +190,8 @@ impl Shared {
             .expect("a simulated task always starts");
     }
 
-    /// Runs one iteration of [`Shared::run`], for simulations.
+    /// Writes and fsyncs one batch. A simulation schedules this function instead of running
+    /// [`Shared::run`] on a thread.
     fn run_once(self: &Arc<Self>) {
         self.flush();
 
@@ -217,7 +221,8 @@ impl Shared {
 
     pub fn save_committed(&self, committed: Bytes) {
         if committed.len() > METADATA_BYTES_MAX {
-            // Dropping the committed log id is safe, because it only speeds up a restart.
+            // It is safe not to store the committed log id, because its only purpose is to speed up
+            // a restart.
             tracing::error!(bytes = committed.len(), "the committed log id is too large to keep");
             return;
         }

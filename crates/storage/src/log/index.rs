@@ -78,8 +78,8 @@ impl Index {
         }
     }
 
-    /// Drops the entries of all segments that end at or before `index`. The segments stay until
-    /// [`Index::remove_unneeded`].
+    /// Forgets the entry offsets of each segment whose last entry is at or before `index`. The
+    /// segments themselves remain listed until [`Index::remove_unneeded`] is called.
     pub fn purge(&mut self, index: u64) {
         for segment in &mut self.segments {
             if segment.next() > index + 1 {
@@ -108,8 +108,9 @@ impl Index {
         Some((self.segments.front()?.sequence, first.map(|segment| segment.first)))
     }
 
-    /// Locates the leading entries of `from..to` that lie in one segment: at most `bytes_max`
-    /// bytes, but at least one entry. Returns `None` if `from` is not in the index.
+    /// Finds the entry `from` in its segment file, together with the following entries before `to`
+    /// in the same file. The result covers at most `bytes_max` bytes, but at least one entry.
+    /// Returns `None` if the entry `from` is not stored.
     pub fn find_run(&self, from: u64, to: u64, bytes_max: usize) -> Option<EntryRun> {
         let segment_index = self.segments.partition_point(|segment| segment.next() <= from);
         let segment = self.segments.get(segment_index).filter(|segment| segment.first <= from)?;
@@ -118,7 +119,8 @@ impl Index {
         let count_max = (to.min(segment.next()) - from) as usize;
         let offsets = &segment.offsets[skip_count..];
 
-        // Extend the run while it fits. An entry is taken to end where the next entry begins.
+        // Include further entries while their total size is within `bytes_max`. Each entry is
+        // assumed to extend to the start of the next entry.
         let end_offset = |entry: usize| offsets.get(entry + 1).copied().unwrap_or(segment.end);
         let mut count = 1;
         while count < count_max && (end_offset(count) - offsets[0]) as usize <= bytes_max {
@@ -134,7 +136,7 @@ impl Index {
         })
     }
 
-    /// Returns the bytes that the log occupies from entry `index` on.
+    /// Returns how many bytes the entry `index` and all later records occupy in the log's files.
     pub fn bytes_since(&self, index: u64) -> u64 {
         let newer = self.segments.iter().filter(|segment| segment.next() > index);
         let bytes = newer.map(|segment| {
@@ -144,8 +146,8 @@ impl Index {
         bytes.sum()
     }
 
-    /// Returns the first index to keep if the log should occupy at most `bytes`. Only whole
-    /// segments are counted, starting with the newest.
+    /// Returns the lowest log index that can be kept if the log may occupy at most `bytes`. The
+    /// result keeps as many of the newest segments as fit completely.
     pub fn first_within(&self, bytes: u64) -> u64 {
         let mut bytes_left = bytes;
         let mut first = self.segments.back().map_or(0, Segment::next);
@@ -157,8 +159,8 @@ impl Index {
         first
     }
 
-    /// Returns the last entry index of the finished segments that don't use the current encryption,
-    /// or `None` if there is no such segment.
+    /// Returns the highest log index in the segments whose encryption differs from the current
+    /// setting, or `None` if there is no such segment. Ignores the segment that is being written.
     pub fn outdated_upto(&self) -> Option<u64> {
         let sealed = self.segments.iter().rev().skip(1);
         let outdated = sealed.filter(|segment| segment.file.outdated);

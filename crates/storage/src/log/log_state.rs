@@ -11,7 +11,7 @@ use super::error::LogError;
 /// The log's index range `first..next`, and its latest purge, vote, committed log id and owner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogMetadata {
-    /// Index of the first entry, if there are any.
+    /// The index of the log's first entry. Only meaningful if the log has entries.
     pub first: u64,
     /// Index of the next entry.
     pub next: u64,

@@ -22,7 +22,8 @@ pub const HEADER_BYTES: usize = 32;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// Starts a segment. Its index is the log's next index, and its payload the log's first index.
+    /// The first record of a segment. The header's index field holds the index of the log's next
+    /// entry, and the payload holds the index of the log's first entry.
     Begin = 1,
     /// A Raft log entry.
     Entry = 2,

@@ -45,8 +45,9 @@ pub struct LogReport {
     pub marked: bool,
 }
 
-/// A batch that was only partly written before a crash. It was never acknowledged, unless it was
-/// corrupted after its fsync and the sync marker was lost too. See [`LogReport::marked`].
+/// A batch of log records that was only partly written before a crash. Normally such a batch was
+/// never acknowledged. But an acknowledged batch looks the same if it was corrupted, and the record
+/// that confirms its fsync was lost, too. See [`LogReport::marked`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornBatch {
     /// The segment.
@@ -135,9 +136,9 @@ struct UnsyncedTail {
 
 /// Describes how the valid records of a segment end.
 enum SegmentEnd {
-    /// With a `Seal` record: the log continues in the next segment.
+    /// The segment ends with a `Seal` record, so the log continues in the next segment.
     Sealed,
-    /// At this offset, which is the end of the log.
+    /// The segment's valid records end at this offset, which is also the end of the whole log.
     At(usize),
 }
 
@@ -154,7 +155,7 @@ impl Replay {
             return Err(self.missing(last + 1, "there are newer segments"));
         }
 
-        // Only blank segments may follow the end of the log.
+        // After the end of the log, only preallocated segments without any records may exist.
         let is_blank = used_len(content) == FIRST_RECORD_OFFSET;
         if let Some(tail) = &self.tail {
             if !is_blank {
@@ -167,7 +168,8 @@ impl Replay {
             return Ok(());
         }
 
-        // The oldest segment can be blank only in a new log.
+        // Only a new log starts with an empty segment, and that segment has number 1. If the oldest
+        // segment is empty but has a higher number, the segment before it was lost.
         if self.last_crc.is_none() && sequence > 1 && is_blank {
             return Err(self.missing(sequence - 1, "a blank segment follows it"));
         }
@@ -196,7 +198,8 @@ impl Replay {
             let rest = content.get(offset..).unwrap_or(&[]);
             let Some(header) = record::decode_header(rest) else { break };
 
-            // A valid header in the wrong place can't be the result of a torn write.
+            // If a record's header has a valid checksum but doesn't belong at this offset, the log
+            // is corrupt. A torn write can't produce such a header.
             let damaged = |reason: String| Err(LogError::damaged(&path, offset, reason));
             if (header.kind == Kind::Begin) != (offset == FIRST_RECORD_OFFSET) {
                 return damaged(format!("a record of kind {:?} can't be here", header.kind));
@@ -252,7 +255,8 @@ impl Replay {
                     return Err(format!("the log begins at {first}, but continues at {index}"));
                 }
 
-                // The oldest segment sets the index range. Later segments must agree with it.
+                // Take the log's first and next index from the oldest segment. In each later
+                // segment, these indexes must match the result of replaying the earlier segments.
                 if self.last_crc.is_none() {
                     metadata.first = first;
                     metadata.next = index;
@@ -345,8 +349,9 @@ impl Replay {
         Ok(RecoveredLog { index, metadata, tail, blank, obsolete, report })
     }
 
-    /// Writes the log's last records again and fsyncs them. After a failed fsync in an earlier
-    /// process, they may exist only in the page cache, where an fsync alone would skip them.
+    /// Writes the log's last records again, and fsyncs them. If an earlier process failed to fsync
+    /// these records, they may exist only in the page cache. The kernel then treats their pages as
+    /// clean, so another fsync alone would not write them.
     fn rewrite_unsynced_tail(&self) -> Result<(), LogError> {
         let Some(unsynced) = &self.unsynced else { return Ok(()) };
         let path = segment::path(&self.dir, unsynced.sequence);
@@ -365,10 +370,11 @@ impl Replay {
         let zeros = vec![0; torn.len()];
         tail.file.write_at(&zeros, *offset).map_err(LogError::io("write", path))?;
         tail.file.sync().map_err(|error| {
-            // The disk may still contain the torn batch, while the page cache now has zeros.
-            // Restore the cached bytes, so that the next start sees the batch and zeroes it again.
-            // Otherwise new records would overwrite only a part of it, and a later start would find
-            // the rest. If this write fails too, nothing more can be done.
+            // The fsync has failed, so the disk may still contain the torn batch while the page
+            // cache has zeros. Write the torn bytes back, so that the next start sees the batch and
+            // zeroes it again. Otherwise new records would overwrite only part of the batch on
+            // disk, and a later start would find the rest. If this write fails too, nothing more
+            // can be done.
             let _ = tail.file.write_at(&torn, *offset);
             LogError::sync(path)(error)
         })

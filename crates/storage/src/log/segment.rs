@@ -37,8 +37,8 @@ pub const FIRST_RECORD_OFFSET: usize = FILE_HEADER_BYTES;
 /// Bytes of each segment that are reserved for its header, for the metadata records at its start,
 /// and for the final `Seal` record. The largest entry is smaller than a segment by this amount.
 pub const RESERVED_BYTES: usize = 1152;
-/// Replaces [`RESERVED_BYTES`] in encrypted segments, where each payload also has a nonce and a
-/// tag.
+/// The equivalent of [`RESERVED_BYTES`] for encrypted segments. It is larger, because each
+/// encrypted payload also has a nonce and an authentication tag.
 pub const ENCRYPTED_RESERVED_BYTES: usize = 1344;
 /// Maximum size of an encoded vote or log id, so that they always fit into [`RESERVED_BYTES`].
 pub const METADATA_BYTES_MAX: usize = 256;
@@ -150,7 +150,8 @@ pub fn create(
 
     let result = create_file().map_err(LogError::io("prepare", &tmp));
     if matches!(&result, Err(error) if error.is_full()) {
-        // Free the space for other files. If that fails too, the next attempt overwrites the file.
+        // Creating the segment failed, so remove the temporary file to free its disk space. If the
+        // removal fails too, the next attempt overwrites the file.
         let _ = disk.remove(&tmp);
     }
     Ok(SegmentFile { file: result?, cipher: cipher.map(Arc::new), outdated: false })
@@ -175,7 +176,8 @@ pub fn open(
     let keyring = disk.encryption().map(|encrypted| encrypted.keyring());
     let cipher = match (&id, keyring) {
         (None, None) => None,
-        // A plaintext segment needs no cipher, but is an error if plaintext is refused.
+        // A plaintext segment needs no cipher. But fail if the keyring requires all files to be
+        // encrypted.
         (None, Some(keyring)) => keyring.check_plaintext_allowed().err().map(Err),
         (Some(id), Some(keyring)) => Some(keyring.cipher(id)),
         (Some(_), None) => Some(Err(io::Error::other("it is encrypted, and there is no key"))),

@@ -29,7 +29,8 @@ pub struct SegmentAllocator {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     segment_bytes: u64,
-    /// Whether each call does its work itself, because there is no background thread.
+    /// Whether segments are created and removed on the calling thread instead of a background
+    /// thread.
     inline: bool,
     /// Whether the log runs in a simulation, where a request for a segment schedules
     /// [`Self::run_once`] instead of waking a thread.
@@ -52,7 +53,8 @@ struct AllocatorState {
     /// Sequence numbers of the segments to remove, oldest first.
     obsolete: VecDeque<u64>,
     failed: Option<LogError>,
-    /// Whether a removal has failed. Removing later segments would then leave a gap, so none are.
+    /// Whether removing a segment has failed. No further segments are removed then, because that
+    /// would leave a gap in the sequence numbers.
     removal_failed: bool,
     /// Whether the log is closing. A full disk is then an error, instead of a reason to wait.
     closing: bool,
@@ -122,7 +124,8 @@ impl SegmentAllocator {
             .expect("a simulated task always starts");
     }
 
-    /// Creates the requested segment as [`Self::run`] would, for simulations.
+    /// Creates the requested segment. A simulation schedules this function instead of running
+    /// [`Self::run`] on a thread.
     fn run_once(self: &Arc<Self>) {
         let mut state = self.state.lock();
         let Some(sequence) = state.requested.take().filter(|_| !state.stop && !state.closing)
@@ -183,8 +186,8 @@ impl SegmentAllocator {
 
     /// Reports that a write succeeded after [`Self::wait_for_space`].
     pub fn report_space_available(&self) {
-        // If the next segment is still missing, leave the disk marked as full. `run` clears the
-        // flag once it has created that segment.
+        // Clear the disk-full flag, unless the next segment is still waiting to be created. In that
+        // case, `run` clears the flag once it has created the segment.
         let state = self.state.lock();
         if state.ready.is_some() || state.failed.is_some() {
             self.set_full(false);
@@ -206,7 +209,8 @@ impl SegmentAllocator {
         state.ready.is_some()
     }
 
-    /// Removes segments, oldest first. If that fails they stay until the next start.
+    /// Removes the segments with these sequence numbers, oldest first. If a removal fails, the
+    /// remaining files stay on disk until the log is opened again.
     pub fn remove(&self, sequences: Vec<u64>) {
         if self.inline || self.is_simulated {
             sequences.into_iter().for_each(|sequence| self.remove_one(sequence));
@@ -238,8 +242,8 @@ impl SegmentAllocator {
     pub fn run(&self) {
         let mut state = self.state.lock();
         loop {
-            // Create before removing, if there is space: removals are slow, and writes may be
-            // waiting for the next segment.
+            // If the disk has space, create the next segment before removing obsolete ones.
+            // Removals are slow, and writes may be waiting for the next segment.
             let creates_first = state.requested.is_some()
                 && !state.stop
                 && self.check_free_space().is_ok()
@@ -274,8 +278,8 @@ impl SegmentAllocator {
     ) -> bool {
         match result {
             Ok(file) => {
-                // Debug level is enough, because a higher layer alerts the operator if the disk
-                // stays full.
+                // Log changes of the disk-full state only at debug level. A higher layer alerts the
+                // operator if the disk stays full.
                 if self.set_full(false) {
                     tracing::debug!(dir = %self.dir.display(), "the log has disk space again");
                 }
@@ -317,9 +321,9 @@ impl SegmentAllocator {
         if error.is_full() { LogError::Full { dir: self.dir.clone() } } else { error }
     }
 
-    /// Removes one segment, and fsyncs the directory. After the first failure, nothing more is
-    /// removed. Both rules keep the remaining segments consecutive even after a crash, so recovery
-    /// can treat any gap as a lost segment.
+    /// Removes one segment, and fsyncs the directory, so that removals become durable in order.
+    /// Does nothing if an earlier removal has failed. The remaining segments therefore have
+    /// consecutive numbers even after a crash, and recovery can treat any gap as a lost segment.
     fn remove_one(&self, sequence: u64) {
         if self.state.lock().removal_failed {
             return;

@@ -1,4 +1,5 @@
-//! Writes records to the live segment. Only the flusher uses this part of the log.
+//! Writes records to the log's newest segment file. Only the flusher, which performs the group
+//! commits, uses this module.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -51,7 +52,8 @@ pub struct Writer {
     synced_to: usize,
     /// Whether records have been written to the file since the last fsync.
     dirty: bool,
-    /// Whether a record that reports the last fsync has already been written, or none is needed.
+    /// Whether the log needs no further sync marker, which is the record that confirms the last
+    /// fsync. True if that record has been written, or if there is nothing to confirm.
     has_sync_marker: bool,
     may_have_obsolete_segments: bool,
     metadata: LogMetadata,
@@ -128,8 +130,8 @@ impl Writer {
                 self.index.lock().purge(*index);
                 self.may_have_obsolete_segments = true;
             }
-            // Skip the switch if the next segment is not ready. Waiting for it could block all
-            // writes for as long as the disk is full.
+            // Stay in the current segment if the next one has not been preallocated yet. Waiting
+            // for it could block all writes for as long as the disk is full.
             Op::Seal if !self.spare.is_ready() => {}
             Op::Seal => {
                 self.rotate()?;
@@ -164,7 +166,8 @@ impl Writer {
     /// Appends a sync marker, without an fsync. Once the marker is on disk, corruption of the last
     /// batch can't be mistaken for a torn write.
     pub fn write_sync_marker(&mut self) -> Result<(), LogError> {
-        // The marker is skipped unless both it and the final `Seal` record fit.
+        // Write no sync marker if none is needed, or if the segment lacks space for both the marker
+        // and the `Seal` record that must end the segment.
         if self.has_sync_marker || self.end() + 2 * record::HEADER_BYTES > self.tail.bytes {
             return Ok(());
         }
@@ -174,7 +177,7 @@ impl Writer {
         self.flush_buffer()
     }
 
-    /// Returns the bytes left for entries in the live segment.
+    /// Returns how many bytes are left for entries in the segment that is being written.
     pub fn remaining_bytes(&self) -> u64 {
         self.tail.bytes.saturating_sub(self.end() + record::HEADER_BYTES) as u64
     }
@@ -220,8 +223,9 @@ impl Writer {
         let mut waited = false;
         let end = self.end();
 
-        // Pad a write that starts a new page with zeros to the page's end. A partial write would
-        // make the kernel read the page first if it is no longer cached.
+        // If the write extends into a new page of the page cache, pad it with zeros to the end of
+        // that page. For a partial write, the kernel would first have to read the page from disk if
+        // it is not cached.
         let padded_end = end.next_multiple_of(PAGE_BYTES).min(self.tail.bytes);
         if padded_end > end.max(self.tail.offset.next_multiple_of(PAGE_BYTES)) {
             self.buffer.resize(padded_end - self.tail.offset, 0);
@@ -257,7 +261,8 @@ impl Writer {
         }
 
         self.rotate()?;
-        // Make `sync` remove the segments without entries once the new segment is durable.
+        // Set this flag so that `sync` removes old segments that contain no entries, once the new
+        // segment is durable.
         self.may_have_obsolete_segments = true;
         self.sync()
     }

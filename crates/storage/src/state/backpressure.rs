@@ -10,7 +10,8 @@ use super::error::StateError;
 
 #[derive(Debug, Default)]
 struct GateState {
-    /// Memory of the overlay that receives writes, plus that of the overlay being checkpointed.
+    /// The memory taken by the buffered writes, including those that a checkpoint is currently
+    /// writing.
     bytes: usize,
     /// Whether enough writes have accumulated for a checkpoint.
     due: bool,
@@ -29,7 +30,8 @@ impl GateState {
     }
 }
 
-/// The shared state on which the writer and the checkpointer wait for each other.
+/// Coordinates the thread that applies log entries with the checkpointer. The applying thread waits
+/// here for memory, and the checkpointer waits for a checkpoint to become due.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     state: Mutex<GateState>,
@@ -48,7 +50,8 @@ impl Gate {
         state.due || state.disk_full
     }
 
-    /// Updates the overlays' size and whether a checkpoint is due, and wakes waiting threads.
+    /// Records the size of the buffered writes and whether a checkpoint is due, and wakes waiting
+    /// threads.
     pub(super) fn set(&self, bytes: usize, due: bool) {
         let mut state = self.state.lock();
         let shrunk = bytes < state.bytes;
@@ -104,15 +107,17 @@ impl Gate {
         self.wait_once(timeout, |state| !state.due && !state.disk_full);
     }
 
-    /// Blocks until the gate's state changes or `timeout` expires.
+    /// Blocks until the backpressure state changes or `timeout` expires.
     ///
-    /// The checkpointer waits here on a full disk, and so retries after each new entry. Retrying
-    /// early matters, because a checkpoint needs more disk space the more changes accumulate.
+    /// The checkpointer waits here while the disk is full, so each applied log entry triggers a
+    /// retry of the checkpoint. Retrying early matters, because a checkpoint needs more disk space
+    /// the more changes accumulate.
     pub(super) fn wait_for_change(&self, timeout: Duration) {
         self.wait_once(timeout, |_| true);
     }
 
-    /// Returns whether a writer can proceed without blocking, and no checkpoint is due.
+    /// Returns whether the next log entry can be applied at once: the buffered writes take less
+    /// than `bytes_max`, no checkpoint is due, the disk is not full, and the store has not stopped.
     pub(super) fn is_open(&self, bytes_max: usize) -> bool {
         let state = self.state.lock();
         state.bytes < bytes_max && !state.due && !state.disk_full && state.stop_reason.is_none()

@@ -134,7 +134,8 @@ pub(super) fn write_pages(
         builder.merge(page.iter().map(|(key, value)| (&key[..], &value[..])), &mut changes)?;
     }
 
-    // Merging with an empty base writes the changes that sort after the last row.
+    // Write the remaining changes, whose keys sort after the last row. Merging them with an empty
+    // base file does that.
     builder.write(&Frames::default(), &mut changes, &|| Ok(true))?;
     builder.finish(&path, marker).map(drop)
 }
@@ -183,7 +184,8 @@ impl<'d> BaseBuilder<'d> {
                 return Ok(false);
             }
 
-            // Copy an unchanged frame verbatim, unless rows are pending or its size is unsuitable.
+            // Copy an unchanged frame without decoding it. That isn't possible if earlier rows
+            // still wait in a partly filled frame, or if this frame is too large or too small.
             let frame = &frames[slot];
             let end = frames.end(slot);
             let has_changes =
@@ -211,7 +213,8 @@ impl<'d> BaseBuilder<'d> {
         Ok(true)
     }
 
-    /// Merges `old_rows` with the changes that sort before the last of those rows.
+    /// Writes `old_rows` to the new base file, merged in key order with the pending `changes`.
+    /// Changes at or after the key of the last old row remain pending.
     fn merge<'r>(
         &mut self,
         old_rows: impl Iterator<Item = BaseRow<'r>>,

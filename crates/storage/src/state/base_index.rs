@@ -79,8 +79,9 @@ impl State {
     }
 }
 
-/// Builds the header of the index for `base`. It includes the base's last frame, which has a
-/// checksum of all other frames, so it matches only this exact file.
+/// Builds the header of the index file for `base`. The header includes the base file's last frame,
+/// which contains a checksum of the whole file. An index file therefore matches only the exact base
+/// file that it was built from.
 fn index_header(base: &Reader) -> Result<Head, StateError> {
     let marker = Marker { opaque: base.last_frame()?, ..base.head().marker };
     Ok(Head { marker, previous: None })
@@ -90,8 +91,8 @@ fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), Stat
     let disk = location.disk.as_ref();
     let path = index_path(&location.dir, info.marker.index);
 
-    // Require 9/8 of the base's size: 1/8 for the index, which takes about 1/15, and the rest so
-    // that the next base still fits.
+    // Require free disk space of 9/8 of the base file's size. The index file typically takes 1/15
+    // of that size, and is allowed 1/8. The other 8/8 must remain free for the next base file.
     check_free_space(disk, &location.dir, info.bytes / 8 * 9)
         .map_err(disk_error("write", &path))?;
 
@@ -163,8 +164,8 @@ mod tests {
     use super::*;
     use crate::state::filter::hash;
 
-    /// Pins the stored bytes. If a release interpreted stored Bloom filters differently, lookups
-    /// would miss rows that exist.
+    /// The encoding in index files must never change. If a release interpreted the stored Bloom
+    /// filters differently, lookups would miss rows that exist.
     #[test]
     fn frame_summary_encoding_is_stable() {
         let hashes: Vec<_> = (0..6).map(|key| hash(&[key])).collect();

@@ -38,8 +38,8 @@ const COMMIT_LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 pub struct Changes {
     state: State,
     writes: Writes,
-    /// The remaining row budget of a non-blocking entry, or `None` if the entry may block. Set to 0
-    /// after a read that would have blocked.
+    /// How many more rows this log entry may read if it must not block, or `None` if it may block.
+    /// Set to 0 after a read that would have blocked.
     rows_left: Option<Cell<usize>>,
 }
 
@@ -55,8 +55,9 @@ impl Changes {
         self.rows_left.as_ref().is_some_and(|left| left.get() == 0)
     }
 
-    /// Calls `read` for at most `rows_max` rows. In non-blocking mode, it reads only from memory,
-    /// and subtracts the number of rows that `count` reports from the row budget.
+    /// Calls `read` to read at most `rows_max` rows. If the log entry must not block, `read` may
+    /// only use rows in memory. In that case `count` must return how many rows were read, and they
+    /// are deducted from `rows_left`.
     fn read<T>(
         &self,
         rows_max: usize,
@@ -67,8 +68,8 @@ impl Changes {
             return read(&self.state.layers(), rows_max, ReadMode::Disk).map_err(tables_error);
         };
 
-        // `take` sets the budget to 0. If the read fails, it stays 0, and `would_block` reports
-        // that.
+        // `take` leaves 0 in `rows_left`. If the read fails, the 0 remains, which makes
+        // `would_block` return `true`.
         let budget = rows_left.take();
         let layers = self.state.inner.layers.try_read().ok_or(RowsError::WouldBlock);
         let result =
@@ -190,7 +191,7 @@ mod tests {
         assert_eq!((scan(&nonblocking, 500), nonblocking.would_block()), (Some(500), false));
         assert_eq!((scan(&nonblocking, 2_000), nonblocking.would_block()), (None, true));
 
-        // A blocking entry has no budget.
+        // With `begin` instead of `try_begin`, a log entry may read any number of rows.
         drop(nonblocking);
         assert_eq!(scan(&state.begin().unwrap(), 2_000), Some(2_000));
     }

@@ -20,22 +20,26 @@ use crate::{background, disk};
 /// A callback that blocks until the log is durable up to the given index.
 pub type WaitForLog<'l> = &'l dyn Fn(u64) -> Result<(), Box<dyn Error + Send + Sync>>;
 
-/// From this value of [`State::base_due_percent`] on, a base build is neither delayed nor
-/// throttled.
+/// The value of [`State::base_due_percent`] at which a new base file is overdue. Building an
+/// overdue base file is neither delayed nor throttled.
 pub const OVERDUE_PERCENT: usize = 140;
-/// A new base is due when the changes that it would evict from memory (cold rows and removals)
-/// reach the base's uncompressed size divided by this, but at least [`COLD_BYTES_MIN`].
+/// A new base file frees the memory of tombstones, and of changed rows that are rarely read. It is
+/// due when that memory reaches the current base file's uncompressed size divided by this number,
+/// or [`COLD_BYTES_MIN`] if that is more.
 const COLD_BYTES_DIVISOR: usize = 6;
 const COLD_BYTES_MIN: usize = 48 << 20;
-/// A new base is due when the redo files reach the base's uncompressed size, clamped to this range.
-/// The upper bound keeps startup fast.
+/// The lower and upper bound for the total size of redo files at which a new base file is due.
+/// Within these bounds, the threshold is the current base file's uncompressed size. The upper bound
+/// keeps startup fast.
 const REDO_BYTES_RANGE: (usize, usize) = (256 << 20, 768 << 20);
-/// For a very large base, the limit for redo files is the base's uncompressed size divided by this,
-/// even beyond [`REDO_BYTES_RANGE`]. With a fixed limit, write amplification would grow with the
-/// size of the state.
+/// The redo files may always grow to the base file's uncompressed size divided by this number
+/// before their size makes a new base file due. For a very large state, that is more than
+/// [`REDO_BYTES_RANGE`] allows. With a fixed limit, write amplification would grow with the size of
+/// the state.
 const REDO_BYTES_DIVISOR: usize = 8;
-/// The memory budget divided by this limits the number of redo files, because a base build keeps
-/// one frame of each redo file in memory.
+/// The memory that is budgeted for each redo file, because building a base file keeps one frame of
+/// every redo file in memory. The state's memory limit divided by this size is the number of redo
+/// files at which a new base file is due.
 const MEMORY_PER_REDO_FILE: usize = 1 << 20;
 
 impl State {
@@ -55,8 +59,8 @@ impl State {
         self.inner.gate.check()?;
 
         let Some(mut frozen) = self.freeze(durable.as_ref()) else {
-            // Nothing needs to be written. Clear an earlier disk-full condition: a base from
-            // another node may have replaced the changes that didn't fit.
+            // Nothing needs to be written. Clear the disk-full flag in case an earlier checkpoint
+            // set it: a snapshot from another node may have made that checkpoint unnecessary.
             self.inner.gate.set_disk_full(false);
             return Ok(durable.clone());
         };
@@ -64,7 +68,8 @@ impl State {
         let previous = durable.as_ref().map(|marker| marker.index);
         let write_result = self.write_redo(previous, &frozen, wait_for_log);
         let full = write_result.as_ref().is_err_and(|error| error.is_disk_full());
-        // Debug level is enough, because a higher layer alerts the operator if the disk stays full.
+        // Log changes of the disk-full state only at debug level. A higher layer alerts the
+        // operator if the disk stays full.
         if self.inner.gate.set_disk_full(full) {
             tracing::debug!(full, "the disk-full status of checkpoints has changed");
         }
@@ -109,8 +114,9 @@ impl State {
         let redo_bytes = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
         let memory_bytes = self.inner.options.memory_bytes;
 
-        // Take the highest of four ratios: the size of the cold changes, the memory of all changes,
-        // the number of redo files, and their total size.
+        // Compare four quantities with their thresholds, and return the highest percentage. They
+        // are the memory of tombstones and changed rows that are rarely read, the memory of all
+        // changed rows, the number of redo files, and the total size of the redo files.
         let percent = |bytes: usize, limit: usize| bytes * 100 / limit.max(1);
         percent(changes.cold_bytes, (base_raw_bytes / COLD_BYTES_DIVISOR).max(COLD_BYTES_MIN))
             .max(percent(changes.bytes, memory_bytes / 4))
@@ -158,9 +164,9 @@ impl State {
         Ok(self.base().filter(|_| is_built))
     }
 
-    /// Checks that the next base fits on the disk, and deletes the previous base and its redo files
-    /// if that makes it fit. Giving up this fallback is necessary: only a new base lets the node
-    /// delete other files, so the disk would otherwise stay full.
+    /// Checks that the next base file fits on the disk. If necessary, makes it fit by deleting the
+    /// previous base file and its redo files, which are only kept in case of corruption. Without a
+    /// new base file, the node could delete no other files, and the disk would stay full.
     fn ensure_free_space(&self) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
@@ -197,7 +203,8 @@ impl State {
         self.measure_files()
     }
 
-    /// Removes the fallback: all files that the newest base supersedes.
+    /// Removes all files that the newest base file supersedes. They were kept only in case that
+    /// base file is corrupt.
     fn remove_fallback(&self) -> Result<(), StateError> {
         self.check_rest_of_base()?;
         self.inner.base_is_only_copy.store(true, Ordering::Release);
@@ -220,7 +227,8 @@ impl State {
         files::fallback_files(location.disk.as_ref(), &location.dir, newest.marker.index)
     }
 
-    /// Updates the total sizes of the fallback files and of the redo files that startup would read.
+    /// Recomputes two totals: the size of the older files that are kept in case the base file is
+    /// corrupt, and the size of the redo files that a restart would read.
     pub(super) fn measure_files(&self) -> Result<(), StateError> {
         let bytes = self.fallback_files()?.iter().map(|(_, bytes)| bytes).sum();
         self.inner.fallback_bytes.store(bytes, Ordering::Release);
@@ -268,7 +276,8 @@ impl State {
         rows.rebase(new_base, checkpointed, || matches!(should_continue(), Ok(true)))?;
         self.update_accounting();
 
-        // The previous base now serves as the fallback, unless its encryption is outdated.
+        // The state can now be rebuilt from the previous base file if the new one is corrupt. The
+        // exception is a previous base file with outdated encryption, which gets removed.
         self.inner.base_is_only_copy.store(false, Ordering::Release);
         if self.inner.has_outdated_encryption.swap(false, Ordering::AcqRel) {
             self.remove_fallback()?;
@@ -280,8 +289,9 @@ impl State {
         Ok(true)
     }
 
-    /// Makes the current overlay read-only, and returns it for a checkpoint. If a failed checkpoint
-    /// has left a frozen overlay, returns that one instead. Returns `None` if nothing has changed.
+    /// Makes the buffer of recent writes read-only, and returns it for a checkpoint. If a failed
+    /// checkpoint has left such a read-only buffer behind, returns that buffer instead. Returns
+    /// `None` if nothing has changed.
     fn freeze(&self, durable: Option<&Marker>) -> Option<Arc<FrozenOverlay>> {
         let mut layers = self.inner.layers.write();
         if let Some(frozen) = layers.frozen() {
@@ -304,8 +314,9 @@ impl State {
 
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
-        // The changes count twice: once for the redo file, and once because they enlarge the next
-        // base, which must still fit.
+        // Require twice the size of the changes as additional free space: once for the redo file,
+        // and once because the changes enlarge the next base file, which must still fit on the
+        // disk.
         let next_base_size = self.inner.reserved_disk_bytes.load(Ordering::Acquire);
         let bytes = redo::estimate_bytes(frozen);
         disk::check_free_space(disk, dir, next_base_size + 2 * bytes)
@@ -319,7 +330,8 @@ impl State {
             self.inner.gate.stop(&error);
         }
 
-        // Without its index file, the next start reads the whole base and detects any corruption.
+        // If the error reports corruption, remove the base file's index file. The next start must
+        // then read the whole base file, and so detects any corruption in it.
         if describe_damage(&error).is_some() {
             let base = self.layers().base();
             base.invalidate_index();

@@ -53,7 +53,8 @@ impl Checkpointer {
         Ok(Self { state: state.clone(), stop, thread: Mutex::new(Some(thread)) })
     }
 
-    /// Makes the writer run any due checkpoint on its own thread, before it begins an entry.
+    /// Creates a checkpointer without a thread. Instead, the thread that applies log entries runs
+    /// any due checkpoint before it applies the next entry.
     #[must_use]
     pub fn inline(state: &State, sync_log: SyncLog) -> Self {
         *state.inner.inline_sync_log.lock() = Some(sync_log);
@@ -85,8 +86,8 @@ impl State {
         }
 
         match self.checkpoint(sync_log.as_ref()) {
-            // Tolerate a full disk while the overlays are below their memory limit. Space may be
-            // freed before they reach it.
+            // Ignore a disk-full error as long as the buffered writes are below their memory limit.
+            // Disk space may become free before that limit is reached.
             Err(error)
                 if error.is_disk_full()
                     && self.overlay_bytes() < self.inner.options.overlay_bytes_max =>

@@ -8,7 +8,7 @@ use std::ops::{Index, IndexMut};
 
 use super::packed::{common_prefix, leading_bytes_as_u32};
 
-/// A group is split when it has more parts than this.
+/// The maximum number of key ranges in one group of a [`Directory`]. A larger group is split.
 const GROUP_PARTS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
 /// The first 32 bytes of a key as big-endian integers, for fast comparison. That covers the row
@@ -33,7 +33,8 @@ pub(super) struct Slot {
 /// Maps consecutive key ranges to values of type `T`, called parts. Each part covers the keys from
 /// its lower bound up to the next part's lower bound. The first part also covers all smaller keys.
 pub(super) struct Directory<T> {
-    /// The first 32 bytes of each group's smallest lower bound, used to find a key's group.
+    /// The first 32 bytes of the key at which each group starts. A lookup searches them to find the
+    /// group of a key.
     starts: Vec<KeyStart>,
     groups: Vec<Group<T>>,
 }
@@ -75,7 +76,7 @@ fn find_floor_index<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> 
 }
 
 impl<T> Directory<T> {
-    /// Returns the slot of the part that covers `key`, or `None` if there are no parts.
+    /// Returns the location of the key range that contains `key`, or `None` if there are no ranges.
     pub(super) fn find(&self, key: &[u8]) -> Option<Slot> {
         let group = find_floor_index(&self.starts, &key_start(key), |group_index| {
             *self.groups[group_index].lower_bounds[0] <= *key
@@ -88,7 +89,7 @@ impl<T> Directory<T> {
         Some(Slot { group, index })
     }
 
-    /// Iterates over the slots of the part that covers `key` and of all later parts.
+    /// Iterates over the locations of the key range that contains `key`, and of all later ranges.
     pub(super) fn iter_from(&self, key: &[u8]) -> impl Iterator<Item = Slot> + use<'_, T> {
         std::iter::successors(self.find(key), |slot| self.next_slot(*slot))
     }
@@ -108,12 +109,13 @@ impl<T> Directory<T> {
         &self.groups[slot.group].lower_bounds[slot.index]
     }
 
-    /// Returns a part's exclusive upper bound, or `None` for the last part.
+    /// Returns the exclusive upper bound of the key range at `slot`, or `None` for the last range.
     pub(super) fn end(&self, slot: Slot) -> Option<&[u8]> {
         self.next_slot(slot).map(|next| self.lower_bound(next))
     }
 
-    /// Adds a part. Its lower bound must be unique, and greater than that of the first part.
+    /// Adds a key range that starts at `lower_bound`, with the value `part`. No other range may
+    /// start at the same key, and the new range must come after the first one.
     pub(super) fn insert(&mut self, lower_bound: Box<[u8]>, part: T) {
         let Some(predecessor) = self.find(&lower_bound) else {
             return self.insert_group(0, vec![lower_bound], vec![part]);
@@ -123,7 +125,8 @@ impl<T> Directory<T> {
         let group = &mut self.groups[predecessor.group];
         let index = predecessor.index + 1;
         if group.parts.len() == group.parts.capacity() {
-            // Grow in small steps. `Vec`'s doubling would waste a third of the directory's memory.
+            // Grow the vector in small steps. If it doubled its capacity as usual, a third of this
+            // index's memory would be unused.
             group.parts.reserve_exact(GROUP_PARTS_MAX / 8);
         }
         group.hints.insert(index, leading_bytes_as_u32(&lower_bound[group.prefix_len..]));
@@ -142,8 +145,8 @@ impl<T> Directory<T> {
         }
     }
 
-    /// Removes and returns a part, which must not be the first one. The preceding part takes over
-    /// its key range.
+    /// Removes a key range and returns its value. The preceding range grows to cover the removed
+    /// keys, so the first range must not be removed.
     pub(super) fn remove(&mut self, Slot { group: group_index, index }: Slot) -> T {
         let group = &mut self.groups[group_index];
         group.hints.remove(index);
@@ -153,8 +156,9 @@ impl<T> Directory<T> {
             return part;
         }
 
-        // The group's first part is gone, so the previous group's key range has grown, and its
-        // shared prefix may be shorter.
+        // This group has lost its first key range, which the previous group now covers. The
+        // previous group's keys may therefore share a shorter prefix, so its search hints must be
+        // rebuilt.
         if let Some(lower_bound) = group.lower_bounds.first() {
             self.starts[group_index] = key_start(lower_bound);
         } else {
@@ -229,7 +233,8 @@ mod tests {
             queries in vec(key(), 30),
             removed in 0_usize..40,
         ) {
-            // The smallest lower bound must be inserted first, and is never removed.
+            // A `Directory` requires that the range with the smallest start key is inserted first,
+            // and is never removed.
             let least = (0..edges.len()).min_by_key(|at| &edges[*at]).unwrap();
             edges.swap(0, least);
             let mut directory = Directory::default();

@@ -18,7 +18,7 @@ pub enum RowsError {
     /// A non-blocking read found the rows locked or not in memory.
     #[error("the rows can't be read without waiting")]
     WouldBlock,
-    /// sled, which stored rows in earlier releases, failed.
+    /// sled panicked while it read the database in which an earlier release stored its rows.
     #[error("the row engine of an earlier release failed: {0}")]
     Engine(String),
 }
@@ -66,7 +66,7 @@ pub enum StateError {
          some rows were altered or lost"
     )]
     Digest {
-        /// Index of the state.
+        /// The log index of the state whose digest doesn't match.
         index: u64,
         /// The sum of row digests that the state machine recorded.
         expected: u128,

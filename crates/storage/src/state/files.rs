@@ -18,9 +18,9 @@ use super::row_file::disk_error;
 use crate::disk::{Disk, remove_if_exists};
 use crate::encryption::outdated_files;
 
-/// The directory of the sled engine. Its name is chosen so that releases without that engine remove
-/// it at startup. Otherwise a downgraded node would leave the directory's rows on the disk, even
-/// after an erasure.
+/// The directory of the sled engine's database. Its name looks like that of an early release's
+/// database, so releases without the sled engine remove it at startup. Otherwise a downgraded node
+/// would keep those rows on disk, even after an erasure.
 pub(super) const SLED_DIR: &str = "rows-999999";
 
 /// The files in the state's directory, by kind. Each list is in ascending order, and most hold the
@@ -44,9 +44,9 @@ pub(super) fn base_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("base-{index:020}"))
 }
 
-/// Returns the path of a base's index. The `.tmp` suffix makes release 0.2.0 remove the file at
-/// startup. Otherwise the row keys in the index would stay on disk after an erasure or key
-/// rotation.
+/// Returns the path of a base file's index file. The name ends in `.tmp` so that release 0.2.0,
+/// which doesn't know index files, removes it at startup. Otherwise a downgraded node would keep
+/// the row keys in that file even after an erasure or a change of the encryption key.
 pub(super) fn index_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("index-{index:020}.tmp"))
 }
@@ -85,8 +85,9 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError
     Ok(files)
 }
 
-/// Removes the files that a new base makes obsolete: earlier indexes, all bases but the newest two,
-/// and the redo files up to the older of those two.
+/// Removes the files that a new base file makes obsolete. These are the index files of earlier base
+/// files, all base files except the newest two, and the redo files that the second-newest base file
+/// already includes.
 pub(super) fn remove_obsolete(disk: &dyn Disk, dir: &Path) -> Result<(), StateError> {
     let files = find(disk, dir)?;
     files.indexes.iter().try_for_each(|index| remove(disk, &index_path(dir, *index)))?;

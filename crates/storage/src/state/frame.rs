@@ -11,8 +11,9 @@ use super::row_file::{BASE_FRAME_BYTES, FrameLocation};
 /// A frame with at most this many rows is never split, however large the rows are.
 const UNSPLIT_ROWS_MAX: u64 = 64;
 
-/// Returns whether the row with this key is cold, which means that the in-memory table caches it
-/// only while it is in use. Pinned rows count as cold, because reads get them from a separate map.
+/// Returns whether the in-memory table should cache this row only while it is in use. Such rows are
+/// called *cold*. They include the rows that always stay in memory (pinned rows), because reads get
+/// those from a separate map.
 pub(super) fn is_cold(key: &[u8]) -> bool {
     key.first().is_none_or(|kind| *kind < PINNED_END || COLD_KINDS.contains(kind))
 }
@@ -75,22 +76,24 @@ impl FrameSummaryBuilder {
     }
 }
 
-/// Whether the in-memory table holds all rows in the key range of a frame.
+/// Whether the in-memory table holds all rows in the key range of one frame (block of rows) of the
+/// base file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Presence {
-    /// The frame has been neither loaded nor evicted yet. The table still holds any rows in its key
-    /// range that were loaded from the previous base file.
+    /// The initial state: the frame has been neither loaded nor evicted. Rows in its key range that
+    /// were loaded from the previous base file are still in memory.
     New,
-    /// The table holds all of the frame's rows.
+    /// The in-memory table holds all of the frame's rows.
     Loaded,
-    /// The frame was evicted, so the table may lack some of its rows.
+    /// The frame was evicted from memory, so the in-memory table may lack some of the frame's rows.
     Unloaded,
 }
 
 /// A frame of the current base file, together with its cache status.
 pub(super) struct Frame {
     pub(super) summary: FrameSummary,
-    /// A [`Presence`]. Relaxed ordering suffices, because the table's lock orders all changes.
+    /// A [`FrameCacheState`], stored as a byte. Relaxed ordering suffices, because the table's lock
+    /// orders all changes.
     presence: AtomicU8,
 }
 

@@ -45,7 +45,8 @@ impl Frames {
         Self { file: Some((file, info)), frames, raw_bytes, ..Self::default() }
     }
 
-    /// Wraps an open base file. Fails if the digest of `frames` doesn't match the file's marker.
+    /// Wraps an open base file. Fails if the digests in `frames` don't add up to the digest in the
+    /// file's header.
     pub(super) fn from_reader(
         reader: &Reader,
         frames: Directory<Frame>,
@@ -132,7 +133,8 @@ impl Frames {
     pub(super) fn set_index_file(&self, disk: Arc<dyn Disk>, path: PathBuf) {
         self.index_file.get_or_init(|| (disk, path));
 
-        // The index may have been invalidated while its file was being written.
+        // Another thread may have detected corruption while the index file was being written. In
+        // that case, remove the new index file again.
         if self.is_index_invalidated.load(Ordering::SeqCst) {
             self.invalidate_index();
         }
@@ -162,8 +164,8 @@ impl Frames {
         self.fetch(frame, |stored| check_frame(&stored).map(|()| stored))
     }
 
-    /// Reads and decompresses a frame's rows. If that fails, the frame is queued for
-    /// [`Frames::check_next`], unless a verification is already pending.
+    /// Reads and decompresses a frame's rows. If the read fails, schedules the frame for
+    /// verification by [`Frames::check_next`], unless another verification is already pending.
     pub(super) fn payload(&self, slot: Slot) -> Result<Bytes, RowsError> {
         self.fetch(&self.frames[slot], |stored| rows_in_frame(&stored)).inspect_err(|_| {
             self.verification_cursor.lock().get_or_insert(slot);

@@ -7,9 +7,10 @@
 
 use bytes::Bytes;
 
-/// Maximum number of recorded gaps. A new gap evicts the oldest.
+/// The maximum number of empty key ranges that are remembered. Recording another one evicts the
+/// oldest.
 const GAPS_MAX: usize = 8;
-/// A gap is recorded only if a scan stepped over at least this many tombstones.
+/// An empty key range is only remembered if a scan had to skip at least this many tombstones in it.
 const GAP_TOMBSTONES_MIN: usize = 32;
 
 /// A key range, `from <= key < to`, that is known to contain no rows.
@@ -25,7 +26,8 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    /// Returns the key at which a scan of `from..to` may start, skipping a known gap.
+    /// Returns the key at which a scan of `from..to` may start. This is after `from` if `from` lies
+    /// in a range that is known to contain no rows.
     pub(super) fn skip(&self, from: &[u8], to: &[u8]) -> Bytes {
         let enclosing_gap = self.gaps.iter().find(|gap| gap.from <= from && from < gap.to);
         match enclosing_gap {
@@ -56,8 +58,8 @@ impl Gaps {
         self.gaps.push(Gap { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) });
     }
 
-    /// Records that a row was written to `key`. A gap that contains the key is shortened to end
-    /// there.
+    /// Records that a row was written to `key`. If `key` lies in a range that is remembered as
+    /// empty, that range is shortened to end just before `key`.
     pub(super) fn record_write(&mut self, key: &[u8]) {
         self.gaps.retain_mut(|gap| {
             if gap.from <= key && key < gap.to {

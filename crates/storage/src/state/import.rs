@@ -31,7 +31,7 @@ const PAGE_ROWS: usize = 512;
 
 /// Read access to the rows that an early release stored in sled.
 pub(super) trait LegacyRows {
-    /// Returns the stored marker, if any.
+    /// Returns the encoded log index and digest of the stored rows, if the database has them.
     fn marker(&self) -> Result<Option<Bytes>, RowsError>;
 
     /// Returns up to `rows_max` rows in key order, starting at `from`.
@@ -139,7 +139,7 @@ fn import_rows(
         }
     }
 
-    // Only an empty database may lack a marker.
+    // The sled database must record the log index and digest of its rows, unless it has no rows.
     let Some(marker) = marker else {
         if legacy.page(b"", 1)?.is_empty() {
             return Ok(());
@@ -147,7 +147,8 @@ fn import_rows(
         return Err(RowsError::Damaged("there are rows, but no record of their index").into());
     };
 
-    // The legacy rows are obsolete if a base file is ahead of them.
+    // The rows in the early release's sled database are obsolete if a base file has a higher log
+    // index.
     if newest_base > index {
         let base = newest_base.unwrap_or(0);
         let rows = index;
@@ -174,8 +175,9 @@ fn import_rows(
     let changes = RedoFiles::open(disk, dir, interrupted_redo.as_slice())?;
     base::write_pages(disk, dir, &marker, &mut next_page, changes)?;
 
-    // Remove the redo files. The new base file already has their changes up to its index, and they
-    // don't form a chain from an older base file.
+    // Remove the early release's redo files. The new base file already contains their changes up to
+    // its log index. They can't serve to rebuild the state either, because they don't continue an
+    // older base file without gaps.
     for redo in &state_files.redos {
         remove(disk, &files::redo_path(dir, *redo))?;
     }
@@ -252,7 +254,8 @@ mod tests {
                 changes.commit(marker(index));
             };
 
-            // An extra checkpoint makes the wanted redo file cover only one log entry.
+            // First run a checkpoint at the preceding log index, so that the requested redo file
+            // covers exactly one log entry.
             if !is_base && applied_index + 1 < index {
                 apply(index - 1);
                 state.checkpoint(&|_| Ok(())).unwrap();
@@ -310,9 +313,9 @@ mod tests {
 
     #[test]
     fn import_survives_power_failure_at_every_step() {
-        // Each case has the index of the base file, the index of the redo file, the legacy rows,
-        // and the index in their marker. In the last case, a crash interrupted checkpoint 3 when
-        // only half of its rows had been copied to sled.
+        // Each case consists of the base file's log index, the redo file's log index, the rows in
+        // sled, and the log index that sled has recorded. In the last case, a crash interrupted
+        // checkpoint 3 when only half of its rows had been copied to sled.
         let half: Rows = rows(3).into_iter().filter(|(key, _)| key[8] % 2 == 0).collect();
         let partly_copied: Rows = rows(2).into_iter().chain(half).collect();
         let cases = [
@@ -325,7 +328,8 @@ mod tests {
         let mut crash_count = 0;
         for (base, redo, rows, marker_index) in cases {
             let legacy = TestRows { rows, marker: Some(marker(marker_index)) };
-            // Fail the power after 0, 1, 2, … disk calls, until the import finishes first.
+            // Cut the power after 0, 1, 2, … disk calls, until the import completes before the
+            // power cut.
             for calls in 0.. {
                 let disk = legacy_disk(base, redo);
                 disk.stop_after(calls);

@@ -23,7 +23,7 @@ pub struct ReceivedBase {
 }
 
 impl ReceivedBase {
-    /// Returns the marker of the received state.
+    /// Returns the log index and digest of the state in the received base file.
     #[must_use]
     pub fn marker(&self) -> &Marker {
         self.loaded.marker.as_ref().unwrap_or_else(|| unreachable!("a base has a marker"))
@@ -143,8 +143,9 @@ impl State {
         Ok(marker)
     }
 
-    /// Removes the files that the base file installed at `index` has made obsolete. They are freed
-    /// at once instead of gradually, because Raft is waiting for the install to finish.
+    /// Removes the files that are obsolete now that a base file at the log index `index` is
+    /// installed. Each file is deleted at once instead of being shrunk gradually, because Raft is
+    /// waiting for the installation to finish.
     fn remove_replaced_files(&self, index: u64) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = &self.inner.location.dir;

@@ -29,10 +29,11 @@ use super::touched::TouchedKeyCollector;
 /// The writes of one log entry, by key. A value of `None` removes the row.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
 
-/// An overlay that accepts no more writes, while a checkpoint writes it to a redo file.
+/// A buffer of recent writes that has become read-only, so that a checkpoint can write it to a redo
+/// file.
 pub(super) struct FrozenOverlay {
     pub(super) overlay: Overlay,
-    /// Marker of the state when the overlay was frozen.
+    /// The state's log index and digest at the moment when this buffer became read-only.
     pub(super) marker: Marker,
 }
 
@@ -45,14 +46,16 @@ pub(super) struct Layers {
     /// Recent writes that are in the log, but not in any redo file yet.
     active: Overlay,
     frozen: Option<Arc<FrozenOverlay>>,
-    /// The number of the last write that is stored in a redo file.
+    /// The sequence number of the last write that is stored in a redo file.
     checkpointed: WriteNumber,
     tally: Tally,
     pinned: BTreeMap<Bytes, Bytes>,
     pinned_bytes: usize,
-    /// Writes to the expiry index minus removals from it, since these layers were created.
+    /// The approximate net number of rows added to the expiry index (writes minus removals), since
+    /// the state was opened or replaced by a snapshot.
     expiry_growth: i64,
-    /// Marker of the last merged entry; `None` before the first.
+    /// The state's log index and digest after the last applied log entry, or `None` if no entry has
+    /// been applied.
     marker: Option<Marker>,
     gaps: Mutex<Gaps>,
     touched: Mutex<TouchedKeyCollector>,
@@ -136,7 +139,7 @@ impl Layers {
         self.tally.record_base(last_write);
     }
 
-    /// Returns the memory usage of the pinned rows.
+    /// Returns the memory usage of the rows that always stay in memory (pinned rows), in bytes.
     pub(super) fn pinned_bytes(&self) -> usize {
         self.pinned_bytes
     }
@@ -145,7 +148,8 @@ impl Layers {
         self.expiry_growth
     }
 
-    /// Returns the memory usage of the active and the frozen overlay.
+    /// Returns the memory taken by the buffered writes, including those that a checkpoint is
+    /// currently writing.
     pub(super) fn bytes(&self) -> usize {
         self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
     }
@@ -173,7 +177,8 @@ impl Layers {
             }
         }
 
-        // Update the map of pinned rows. Their keys sort before all other keys.
+        // Update the map of the rows that always stay in memory (pinned rows). Their keys sort
+        // first, so stop at the first other key.
         for (key, value) in writes.into_iter().take_while(|(key, _)| is_pinned(key)) {
             let old = self.pinned.remove(&key[..]);
             self.pinned_bytes -= old.map_or(0, |old| pinned_bytes(&key, &old));
@@ -186,8 +191,9 @@ impl Layers {
         self.marker = Some(marker);
     }
 
-    /// Freezes the active overlay and starts a new one. There must be no frozen overlay yet.
-    /// Returns `None` before the first entry.
+    /// Makes the buffer of recent writes read-only for a checkpoint, and starts a new buffer. The
+    /// previous checkpoint must have released its buffer. Returns `None` if no log entry has been
+    /// applied yet.
     pub(super) fn freeze(&mut self) -> Option<Arc<FrozenOverlay>> {
         assert!(self.frozen.is_none(), "one overlay is frozen at a time");
         let marker = self.marker.clone()?;
@@ -202,8 +208,9 @@ impl Layers {
         self.frozen.as_ref()
     }
 
-    /// Releases the frozen overlay after a checkpoint has written it to a redo file, and recycles
-    /// its buffers. The caller drops `written` outside the lock, which frees the remaining memory.
+    /// Releases the read-only buffer of writes that a checkpoint has stored in a redo file, and
+    /// reuses its memory for new writes. The caller should drop `written` after unlocking the
+    /// layers, because that frees the remaining memory.
     pub(super) fn release_frozen(&mut self, written: &mut Arc<FrozenOverlay>) {
         self.frozen = None;
         self.checkpointed = written.overlay.last_write();

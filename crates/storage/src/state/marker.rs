@@ -24,11 +24,12 @@ pub struct Marker {
     pub opaque: Bytes,
 }
 
-/// Why bytes can't be decoded as a marker.
+/// The reason why bytes can't be decoded as a [`Marker`], which holds a state's log index and
+/// digest.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MarkerError {
-    /// Truncated, altered, or not a marker.
+    /// The bytes are truncated or altered, or are not an encoded [`Marker`] at all.
     #[error("the marker is damaged")]
     Damaged,
     /// Written by a newer release.

@@ -10,16 +10,17 @@ use super::packed::WriteNumber;
 use super::row_file::{StoredRow, put_row, row_bytes, take_row};
 
 const CHUNK_BYTES: usize = 64 << 10;
-/// Maximum number of chunks recycled for the next overlay. Fresh memory would cost a page fault
-/// every few writes.
+/// The maximum number of memory chunks that are kept after a checkpoint, for buffering later
+/// writes. Newly allocated memory would cause a page fault every few writes.
 const SPARE_CHUNKS_MAX: usize = 256;
 
 /// A buffer of the writes between two checkpoints. The writes are numbered consecutively.
 #[derive(Default)]
 pub(super) struct Overlay {
-    /// The number of the last write before this overlay.
+    /// The sequence number of the last write that happened before this buffer was started.
     previous_write: WriteNumber,
-    /// The storage slot of each write. A slot is empty if a later write has replaced it.
+    /// The location of each write's encoded row, in the order of the writes. An entry is empty if a
+    /// later write has replaced the row.
     slots: Vec<Slot>,
     chunks: Vec<Vec<u8>>,
     spare_chunks: Vec<Vec<u8>>,
@@ -40,7 +41,7 @@ impl Overlay {
         Self { previous_write, ..Self::default() }
     }
 
-    /// Returns the number of the most recent write.
+    /// Returns the sequence number of the most recent write.
     pub(super) fn last_write(&self) -> WriteNumber {
         self.previous_write + self.writes() as u64
     }
@@ -60,10 +61,11 @@ impl Overlay {
         self.bytes
     }
 
-    /// Appends a write. `replaced` is the number of the previous write of the same key.
+    /// Appends a write. `replaced` is the sequence number of the previous write of the same key, if
+    /// any.
     pub(super) fn push(&mut self, row: StoredRow<'_>, replaced: Option<WriteNumber>) {
-        // If this overlay holds the replaced write, empty its slot, and reuse the space if the new
-        // row fits.
+        // If the previous write of this key is in this buffer, discard that write. Reuse its space
+        // if the new row fits there.
         let earlier_index = replaced.and_then(|number| number.checked_sub(self.previous_write + 1));
         let bytes = row_bytes(row);
         let slot = match earlier_index.map(|index| std::mem::take(&mut self.slots[index as usize]))
@@ -98,7 +100,8 @@ impl Overlay {
         Slot { chunk: chunk as u32, offset: offset as u32, bytes: bytes as u32 }
     }
 
-    /// Moves all writes into the returned overlay, leaving `self` empty.
+    /// Moves all buffered writes into a new buffer and returns it, so that a checkpoint can write
+    /// them. `self` is empty afterwards.
     pub(super) fn freeze(&mut self) -> Self {
         let next = Self {
             spare_chunks: std::mem::take(&mut self.spare_chunks),
@@ -107,7 +110,8 @@ impl Overlay {
         std::mem::replace(self, next)
     }
 
-    /// Recycles the chunks of an overlay that was written to disk.
+    /// Takes the memory chunks of `written`, a buffer that a checkpoint has stored on disk, and
+    /// keeps them for later writes.
     pub(super) fn recycle_chunks(&mut self, written: &mut Self) {
         let chunks = written.chunks.extract_if(.., |chunk| chunk.capacity() == CHUNK_BYTES);
         self.spare_chunks.extend(chunks.take(SPARE_CHUNKS_MAX - self.spare_chunks.len()));

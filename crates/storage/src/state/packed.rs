@@ -16,7 +16,8 @@ use bytes::{Buf as _, BufMut as _};
 
 /// The maximum length of a key. All keys of the state machine are far shorter.
 pub(super) const KEY_BYTES_MAX: usize = (1 << 15) - 1;
-/// Maximum size of a piece, unless it contains only one row.
+/// The maximum size of one [`PackedRows`], which is a leaf page of the in-memory table. A page with
+/// a single row may be larger.
 pub(super) const PIECE_BYTES_MAX: usize = 7 << 10;
 /// The value length that marks a removal (tombstone).
 const TOMBSTONE_VALUE_LEN: u32 = u32::MAX;
@@ -28,8 +29,8 @@ const HEAD_BYTES: usize = 8 + 4;
 /// second.
 pub(super) type WriteNumber = u64;
 
-/// A row, or a tombstone if `value` is `None`. The key is `head` followed by `tail`, because a
-/// piece stores the common prefix of its keys only once.
+/// A row, or a tombstone if `value` is `None`. The row's key is `head` followed by `tail`. It is
+/// split because [`PackedRows`] stores the common prefix of its keys only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Row<'r> {
     head: &'r [u8],
@@ -77,7 +78,8 @@ impl<'r> Row<'r> {
         self.head.cmp(head).then_with(|| self.tail.cmp(tail))
     }
 
-    /// Returns the row's encoded size in bytes, before the piece's common key prefix is subtracted.
+    /// Returns the row's encoded size in bytes with its whole key, including the prefix that
+    /// [`PackedRows`] stores only once.
     pub(super) fn encoded_len(&self) -> usize {
         HEAD_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
     }
@@ -87,7 +89,8 @@ impl<'r> Row<'r> {
     }
 }
 
-/// A piece of the table: rows and removals in ascending key order.
+/// A leaf page of the in-memory table, also called a *piece*. It holds rows and tombstones in
+/// ascending key order.
 #[derive(Default)]
 pub(super) struct PackedRows {
     slots: Vec<Slot>,
@@ -103,7 +106,8 @@ struct Slot {
     offset: u32,
 }
 
-/// The row can't be written in place, so the piece must be repacked.
+/// The error for a row that can't be written into an existing [`PackedRows`]. The caller must pack
+/// the rows anew.
 #[derive(Debug)]
 pub(super) struct DoesNotFit;
 
@@ -112,9 +116,9 @@ fn size_class(len: usize) -> usize {
     len.next_multiple_of((len.next_power_of_two() / 8).clamp(1, PIECE_BYTES_MAX))
 }
 
-/// Returns the buffer capacity for a piece of `len` bytes and `rows` rows. Nearly all pieces get
-/// the same capacity, so the allocator can reuse the memory of one piece for another. Buffers that
-/// grow through many different sizes would fragment the heap.
+/// Returns the buffer capacity for a [`PackedRows`] of `len` bytes and `rows` rows. Nearly all of
+/// these buffers get the same capacity, so the allocator can reuse one buffer's memory for another.
+/// Buffers of many different sizes would fragment the heap.
 fn capacity_for(len: usize, rows: usize) -> usize {
     let is_typical = rows > 2 && (PIECE_BYTES_MAX / 3..=PIECE_BYTES_MAX).contains(&len);
     if is_typical { PIECE_BYTES_MAX } else { size_class(len) }
@@ -171,8 +175,8 @@ impl PackedRows {
     }
 
     /// Inserts or overwrites a row or tombstone in place, and returns the metadata of the replaced
-    /// row. `key` must equal the row's key. Fails if the key lacks the piece's common prefix, or if
-    /// the piece would become too large.
+    /// row. `key` must equal the row's key. Fails if the key lacks the prefix that all keys here
+    /// share, or if the rows would exceed [`PIECE_BYTES_MAX`].
     pub(super) fn put(
         &mut self,
         key: &[u8],
@@ -188,7 +192,7 @@ impl PackedRows {
             Err(_) => (self.bytes.len(), 0, None),
         };
 
-        // Only a piece with a single row may exceed the size limit.
+        // The packed rows may exceed `PIECE_BYTES_MAX` only if they consist of a single row.
         let new_bytes = row.encoded_len() - self.prefix_len;
         let has_other_rows = self.len() > usize::from(search_result.is_ok());
         if has_other_rows && self.bytes.len() - old_bytes + new_bytes > PIECE_BYTES_MAX {
@@ -351,7 +355,8 @@ mod tests {
                 );
             }
 
-            // Packing the rows again, with their keys in two parts, gives the same piece.
+            // Rows that are read from `PackedRows` have their keys split into a prefix and a
+            // suffix. Packing such rows must give the same bytes as packing rows with whole keys.
             let again: Vec<_> = packed.rows_from(0).collect();
             prop_assert_eq!(PackedRows::from_rows(&again).bytes, pack(&model).bytes);
         }

@@ -21,8 +21,8 @@ use crate::disk::Disk;
 /// The result of opening the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenReport {
-    /// The marker of the opened state. `None` means that the state is empty, so the log must be
-    /// replayed from its first entry.
+    /// The log index and digest of the opened state. `None` means that the state is empty, so the
+    /// log must be replayed from its first entry.
     pub applied: Option<Marker>,
     /// Whether a base file or a sled database was corrupt, so that the state was rebuilt from other
     /// files.
@@ -55,8 +55,8 @@ pub enum Finding {
         /// A description of the damage.
         reason: String,
     },
-    /// The base file is newer than the sled database of an early release. Either that release was
-    /// interrupted while it installed a snapshot, or sled lost its most recent writes.
+    /// The base file is newer than the sled database of an early release. Either that release
+    /// crashed while it installed a snapshot, or sled lost its most recent writes.
     BaseAhead {
         /// The log index of the base file.
         base: u64,
@@ -72,7 +72,7 @@ pub enum Finding {
     },
 }
 
-/// A state that is ready for use.
+/// The result of recovery: the state as loaded from the base file and the redo files.
 pub(super) struct RecoveredState {
     pub(super) loaded: LoadedBase,
     pub(super) changes: ReplayedChanges,
@@ -137,8 +137,9 @@ impl Recovery<'_> {
             }
         }
 
-        // No base file is usable, so replay the redo files onto the empty state. The redo files
-        // reach back that far only until the second base file is written.
+        // No base file is usable, so try to replay the redo files onto an empty state. This only
+        // works if at most one base file was ever built, because the second one causes the oldest
+        // redo files to be removed.
         let (loaded, changes) = self.load_from_base(None)?;
         match first_error {
             Some(base_error) if loaded.marker.is_none() => {
@@ -174,8 +175,9 @@ impl Recovery<'_> {
                 Ok((loaded, changes))
             }
             Err(error) => {
-                // The redo files produce a different state than their marker describes. Use the
-                // base file alone: the log still contains the later writes.
+                // The rows that result from the redo files don't match the digest in the last redo
+                // file's header. Use the base file alone, because the log still contains the later
+                // writes.
                 let index = last_marker.index;
                 let reason = error.to_string();
                 self.report.findings.push(Finding::RedoDamaged { index, reason });
@@ -218,7 +220,8 @@ impl Recovery<'_> {
                     chain.push(redo);
                     markers.push(head.marker);
                 }
-                // The chain has a gap, so neither this file nor any later file can be applied.
+                // This redo file doesn't continue from the log index reached so far. Neither it nor
+                // any later redo file can be applied.
                 Ok(_) => break,
                 Err(error) => {
                     self.record_damaged_redo(redo, error)?;
@@ -264,8 +267,8 @@ impl Recovery<'_> {
             remove(self.disk, &files::redo_path(self.dir, *redo))?;
         }
 
-        // Base files newer than the opened one are corrupt. Remove those that the state has caught
-        // up with through redo files.
+        // Any base file that is newer than the opened one is corrupt. Remove it if the redo files
+        // have brought the state up to at least that base file's log index.
         for damaged in self.state_files.bases.iter().filter(|base| Some(**base) > opened_base) {
             if Some(*damaged) <= applied {
                 remove(self.disk, &base_path(self.dir, *damaged))?;
@@ -277,8 +280,8 @@ impl Recovery<'_> {
             remove(self.disk, &incoming_path(self.dir, *incoming))?;
         }
 
-        // Keep only the index file through which the base file was opened. `sums` is `None` exactly
-        // if an index file was used.
+        // Remove all index files, except the one that was used to open the base file. An index file
+        // was used if and only if `sums` is `None`.
         let used_index_file = opened_base.filter(|_| loaded.sums.is_none());
         for index in
             self.state_files.indexes.iter().filter(|index| Some(**index) != used_index_file)
@@ -317,15 +320,16 @@ impl Recovery<'_> {
     }
 }
 
-/// An open base file, with the pinned rows and the marker that result from applying the redo files
-/// to it.
+/// An open base file, together with the results of applying the redo files to it: the state's log
+/// index and digest, and the rows that always stay in memory.
 pub(super) struct LoadedBase {
     pub(super) base: Frames,
     pub(super) pinned: BTreeMap<Bytes, Bytes>,
-    /// The marker after applying the redo files. `None` if there is neither a base file nor a redo
-    /// file.
+    /// The state's log index and digest after applying the redo files. `None` if there is neither a
+    /// base file nor a redo file.
     pub(super) marker: Option<Marker>,
-    /// The row count and digest of base and changes combined, if all rows were read.
+    /// The row count and digest of the state after applying the redo files. `None` unless all rows
+    /// of the base file were read.
     sums: Option<Sums>,
 }
 
@@ -350,7 +354,8 @@ impl LoadedBase {
         path: Option<&Path>,
         changes: &ReplayedChanges,
     ) -> Result<Self, StateError> {
-        // Sum up the rows of the base file that no change replaces or removes.
+        // Compute the count and digest of the base file's rows, except those that a redo file
+        // replaces or removes.
         let mut sums = Sums::default();
         let mut changed_rows = changes.table.range((&[], None)).peekable();
         let visit_row = |key: &[u8], digest| {
@@ -364,7 +369,7 @@ impl LoadedBase {
             None => Frames::default(),
         };
 
-        // Add the rows that the changes have written.
+        // Add the rows that the redo files have inserted or updated.
         let mut key = Vec::new();
         for change in changes.table.range((&[], None)) {
             if let Some(value) = change.value {
@@ -375,8 +380,8 @@ impl LoadedBase {
         Self::from_frames(base, changes, Some(sums))
     }
 
-    /// Creates a `LoadedBase` by reading the pinned rows from `base`, and applying `changes` to
-    /// them.
+    /// Creates a `LoadedBase`. Reads the rows that always stay in memory (pinned rows) from `base`,
+    /// and applies the redo files' `changes` to them.
     fn from_frames(
         base: Frames,
         changes: &ReplayedChanges,

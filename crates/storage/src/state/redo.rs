@@ -61,7 +61,7 @@ fn write_to(
     writer.finish()
 }
 
-/// Reads the head of a redo file.
+/// Reads the header of the redo file for the log index `index`.
 pub(super) fn read_head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Head, StateError> {
     let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo)?;
     Ok(reader.head().clone())
@@ -250,9 +250,9 @@ impl PartialEq for RedoFile {
 
 impl Eq for RedoFile {}
 
-/// Returns whether the redo file with this header can be applied to the state at `index`, and
-/// advances it. The file may start before `index`, and so repeat changes that the state already
-/// has. That is harmless, because the file contains only the latest change of each key.
+/// Returns whether the redo file with this header continues the state at the log index `index`: the
+/// file must start at or before `index`, and end after it. A file that starts earlier repeats some
+/// changes. That is harmless, because it contains only the latest change of each key.
 pub(super) fn continues_from(head: &Head, index: Option<u64>) -> bool {
     head.previous <= index && index < Some(head.marker.index)
 }

@@ -37,10 +37,11 @@ use crate::disk::{self, Disk, DiskFile, tmp_path};
 const VERSION: u16 = 1;
 const START_BYTES: usize = 8 + 2 + 4;
 const FRAME_HEAD_BYTES: usize = 1 + 4 + 4 + 4;
-/// A frame of rows is closed at this size, before compression.
+/// The uncompressed size at which the writer ends a frame of rows and starts the next one.
 const FRAME_BYTES: usize = 256 << 10;
-/// A frame of a base file is closed at this size. Lookups read these frames individually, so the
-/// size is a compromise: small frames are faster to read, and large frames compress better.
+/// The size at which the writer of a base file ends a frame of rows and starts the next one. A
+/// lookup reads one whole frame, so the size is a compromise: small frames are faster to read, and
+/// large frames compress better.
 pub(super) const BASE_FRAME_BYTES: usize = 16 << 10;
 /// The maximum size of a frame. Valid frames stay below it, because a row is at most half a MiB,
 /// and a file header less than 2 MiB. The limit bounds the memory that reading a malicious backup
@@ -58,13 +59,13 @@ pub(super) type StoredRow<'r> = (&'r [u8], Option<&'r [u8]>);
 /// The kind of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Changes to an earlier state.
+    /// A redo file: the rows that changed between two checkpoints.
     Redo,
     /// A complete state.
     Base,
-    /// A complete state, except for the rows that must not leave the cluster.
+    /// A backup file: all rows of the state, except those that must not leave the cluster.
     Backup,
-    /// The index of a base's frames.
+    /// An index file, which describes each frame (block of rows) of a base file.
     Index,
 }
 
@@ -97,7 +98,7 @@ impl Kind {
 /// The file header, which precedes the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Head {
-    /// The marker of the state after this file's rows have been applied.
+    /// The state's log index and digest after this file's rows have been applied.
     pub(super) marker: Marker,
     /// Log index of the state to which the rows apply. `None` means the empty state.
     pub(super) previous: Option<u64>,
@@ -132,7 +133,7 @@ pub(super) fn disk_error(
     }
 }
 
-/// The position of a frame of rows in its file.
+/// The offset and size of a frame (block of rows) in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameLocation {
     pub(super) offset: u64,
@@ -150,7 +151,8 @@ pub(super) struct Writer<'d> {
     file: Arc<dyn DiskFile>,
     kind: Kind,
     offset: u64,
-    /// Buffered bytes that end at `offset`. All earlier bytes are written and fsynced.
+    /// The bytes that have not been written to the file yet. They end at the file offset `offset`.
+    /// All bytes before them are written and fsynced.
     unwritten: Vec<u8>,
     hash: Xxh3,
     compressor: Option<Compressor<'static>>,
@@ -205,14 +207,14 @@ impl<'d> Writer<'d> {
         Ok(())
     }
 
-    /// Adds a row to the open frame, however large the frame gets. The caller must call
-    /// [`Writer::close_frame`].
+    /// Buffers a row for the next frame, without any limit on the frame's size. The caller must end
+    /// the frame with [`Writer::close_frame`].
     pub(super) fn add(&mut self, row: StoredRow<'_>) {
         put_row(&mut self.frame, row);
         self.frame_rows += 1;
     }
 
-    /// Returns the size of the rows in the open frame, in bytes.
+    /// Returns the size in bytes of the rows that are buffered for the next frame.
     pub(super) fn open_frame_bytes(&self) -> usize {
         self.frame.len()
     }
@@ -281,7 +283,8 @@ impl<'d> Writer<'d> {
 
     fn write_frame(&mut self, kind: u8, payload: &[u8]) -> Result<(), StateError> {
         let compressed = match &mut self.compressor {
-            // With valid parameters and a growing vector, this fails only if memory runs out.
+            // Compression can only fail if memory runs out, because its parameters are valid and
+            // its output vector grows as needed.
             Some(compressor) if kind == ROWS_FRAME => {
                 Some(compressor.compress(payload).map_err(disk_error("compress", &self.tmp))?)
             }
@@ -332,7 +335,7 @@ pub(super) struct Reader {
     offset: u64,
     hash: Xxh3,
     head: Head,
-    /// Position of the last frame read.
+    /// The location in the file of the frame that was read last.
     location: FrameLocation,
     rows: u64,
     last_key: Option<Bytes>,
@@ -341,7 +344,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Opens a file and checks its head.
+    /// Opens a file of rows, and verifies its header.
     pub(super) fn open(disk: &dyn Disk, path: &Path, kind: Kind) -> Result<Self, StateError> {
         let file = disk.open(path).map_err(disk_error("open", path))?;
         Self::from_file(file, path, kind)
@@ -403,7 +406,8 @@ impl Reader {
         self.len
     }
 
-    /// Returns the unverified bytes of the end frame, followed by the file's length.
+    /// Returns the file's final frame, with the file's length appended. The frame's checksum is not
+    /// verified.
     pub(super) fn last_frame(&self) -> Result<Bytes, StateError> {
         let location =
             FrameLocation { offset: self.len - END_BYTES as u64, stored: END_BYTES, raw: 0 };

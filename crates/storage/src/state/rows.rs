@@ -28,15 +28,16 @@ use super::sorted::{SortedTable, TrimFilter};
 
 /// Eviction skips at most this many recently used frames, and then evicts the next frame anyway.
 const EVICTION_SKIPS_MAX: usize = 64;
-/// The memory limit divided by this number is always available for caching frames, even if the
-/// table is over its limit. Without this minimum, every read could end up going to disk.
+/// Sets the minimum size of the cache for the base file's rows, which is the memory limit divided
+/// by this number. The cache gets this much even if the table exceeds its limit. Otherwise every
+/// read could have to go to disk.
 const MIN_CACHE_DIVISOR: usize = 16;
-/// If the base file's uncompressed size is at most this, even cold (rarely read) rows stay in
-/// memory.
+/// The uncompressed size up to which a base file counts as small. For a small base file, even
+/// rarely read rows stay cached in memory.
 const SMALL_BASE_BYTES: usize = if cfg!(test) { 32 << 10 } else { 32 << 20 };
-/// The cache limit for frames of cold (rarely read) rows. Above the limit, reading a cold row no
-/// longer caches its frame. Otherwise a sweep, which reads cold rows in random order, would load
-/// all cold frames into memory.
+/// The memory limit for caching those blocks (frames) of the base file that contain only rarely
+/// read rows. Above this limit, reading such a row no longer caches its block. Otherwise the sweep,
+/// which reads these rows in random order, would load all of them into memory.
 const COLD_BYTES_MAX: usize = 4 * SMALL_BASE_BYTES;
 
 /// Whether a read may wait for the disk.
@@ -48,28 +49,33 @@ pub(super) enum ReadMode {
     Memory,
 }
 
-/// The rows of the state. Callers must block writes while they read.
+/// All rows of the state, in memory or in the base file. While reading, the caller must prevent
+/// concurrent writes.
 pub(super) struct Rows(RwLock<Inner>);
 
 #[derive(Default)]
 struct Inner {
     table: SortedTable,
     base: Arc<Frames>,
-    /// The number of the last write that the base contains.
+    /// The sequence number of the last write that the base file contains.
     last_base_write: WriteNumber,
-    /// The loaded frames, in eviction order. A recently used frame gets a second chance.
+    /// The base file's frames that are cached in memory, in eviction order. A frame that was used
+    /// recently is moved to the back instead of being evicted.
     loaded_frames: VecDeque<Slot>,
     loaded_bytes: usize,
-    /// The part of `loaded_bytes` that belongs to frames of cold rows.
+    /// The part of `loaded_bytes` that counts towards [`COLD_BYTES_MAX`], because it holds only
+    /// rarely read rows.
     cold_bytes: usize,
     /// The memory limit of the state.
     memory_bytes: usize,
-    /// The part of `memory_bytes` that the table may not use.
+    /// The part of `memory_bytes` that is reserved for other uses, such as buffered writes, and so
+    /// is not available to the table of rows.
     reserved_bytes: usize,
 }
 
 impl Inner {
-    /// Returns the frame that covers `key`, if that frame is not loaded.
+    /// Returns the base file's frame whose key range contains `key`, unless that frame's rows are
+    /// already in memory.
     fn missing_frame(&self, key: &[u8]) -> Option<Slot> {
         self.base
             .frames()
@@ -90,10 +96,11 @@ impl Inner {
             || self.loaded_bytes <= self.memory_bytes / MIN_CACHE_DIVISOR
     }
 
-    /// Marks a frame as unloaded, preferring frames that were not used recently. The caller must
-    /// still trim its rows from the table.
+    /// Chooses the next cached frame to evict, and marks it as unloaded. Prefers frames that were
+    /// not used recently. The caller must still remove that frame's rows from the in-memory table.
     fn unload_next(&mut self) -> Option<Slot> {
-        // Recently used frames lose their flag, and move to the back of the queue.
+        // Give recently used frames a second chance: clear their `used` flag, and move them to the
+        // back of the eviction queue.
         let is_used =
             |frame_index: &&Slot| self.table.take_used_flag(self.base.span(**frame_index));
         let skipped =
@@ -109,15 +116,17 @@ impl Inner {
     }
 }
 
-/// Returns whether a frame should stay cached even if no read uses it. That is true of all frames,
-/// except frames of a large base file that hold only one cold kind of rows.
+/// Returns whether a frame of the base file should stay in memory even if it is not being read.
+/// Returns `false` only if the base file is large, and the frame holds just one kind of row that is
+/// rarely read ([`is_cold`]).
 fn should_cache(base: &Frames, frame_index: Slot) -> bool {
     let (from, end) = base.span(frame_index);
     let has_several_kinds = end.is_none_or(|end| end.first() != from.first());
     base.raw_bytes() <= SMALL_BASE_BYTES || has_several_kinds || !is_cold(from)
 }
 
-/// Returns how many bytes a loaded frame counts towards [`COLD_BYTES_MAX`].
+/// Returns how many bytes a cached frame counts towards [`COLD_BYTES_MAX`]: its uncompressed size
+/// if it is only cached while in use, and otherwise 0.
 fn cold_bytes(base: &Frames, frame_index: Slot) -> usize {
     if should_cache(base, frame_index) {
         0
@@ -227,8 +236,8 @@ impl Rows {
         frame_index: Slot,
         rows: &[BaseRow<'_>],
     ) -> Option<RwLockWriteGuard<'_, Inner>> {
-        // Evict up to twice the frame's size. That brings the table back below its limit over time,
-        // and bounds the work of a single read.
+        // Evict up to twice as many bytes as this frame adds. Over several reads, that brings the
+        // table back below its memory limit, while each read does a bounded amount of work.
         self.evict(2 * base.frames()[frame_index].summary.location.raw);
 
         let rows: Vec<_> = rows.iter().map(|(key, value)| Row::new(key, Some(value), 0)).collect();
@@ -259,9 +268,9 @@ impl Rows {
         }
     }
 
-    /// Drops the tombstones in a frame's key range that the base file already reflects. If the
-    /// frame is not loaded, also drops the rows that the base file contains. Works in short steps,
-    /// and releases the lock between them.
+    /// Frees memory in a frame's key range. Drops the tombstones whose removals the base file
+    /// already includes. If the frame is not marked as loaded, also drops the cached rows that can
+    /// be read from the base file again. Releases the lock between short steps.
     fn trim(&self, base: &Arc<Frames>, frame_index: Slot) {
         let (from, end) = base.span(frame_index);
         let mut next = Some(from.to_vec());
@@ -277,9 +286,9 @@ impl Rows {
         }
     }
 
-    /// Switches to a base that contains all writes up to `last_base_write`. Rows that should be
-    /// cached stay in memory, so reads don't slow down. Other rows are evicted while
-    /// `should_continue` returns true.
+    /// Switches reads to a new base file, which contains all writes up to the sequence number
+    /// `last_base_write`. Frequently read rows stay in memory, so that reads don't slow down. The
+    /// other rows are evicted; this stops early if `should_continue` returns `false`.
     pub(super) fn rebase(
         &self,
         base: Frames,
@@ -295,16 +304,18 @@ impl Rows {
         inner.loaded_frames.clear();
         drop(inner);
 
-        // If a new frame's whole key range was loaded under the old base, its rows are already in
-        // the table. It can be marked as loaded without a disk read.
+        // Find the frames of the new base file whose whole key range was already loaded from the
+        // old base file. Their rows are in memory, so they can be marked as loaded without a disk
+        // read.
         for frame_index in base
             .frames()
             .iter_from(b"")
             .filter(|frame_index| old_base.is_loaded(base.span(*frame_index)))
         {
             let mut inner = self.0.write();
-            // Only `New` frames qualify. If another thread has loaded and evicted the frame since
-            // the switch, the table no longer has its rows.
+            // Only mark a frame as loaded if it is still `New`. Otherwise another thread may have
+            // loaded and evicted it since the base file was replaced, so its rows may no longer be
+            // in memory.
             if base.frames()[frame_index].presence() == Presence::New
                 && (should_cache(&base, frame_index)
                     || inner.table.take_used_flag(base.span(frame_index)))
@@ -326,7 +337,8 @@ impl Rows {
         Ok(())
     }
 
-    /// Loads a frame if memory allows and the table already has half of its rows.
+    /// Loads a frame of the base file if more than half of the frame's rows are already in memory,
+    /// and the memory limit allows it.
     fn load_if_half_cached(&self, frame_index: Slot) -> Result<(), RowsError> {
         let inner = self.0.read();
         let half = inner.base.frames()[frame_index].summary.rows as usize / 2;

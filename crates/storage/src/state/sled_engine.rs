@@ -43,20 +43,20 @@ use super::{State, StateEngine};
 use crate::disk::{self, Disk as _, RealDisk};
 use database::Batch;
 
-/// sled's cache gets the state's memory limit divided by this number. sled counts the serialized
-/// size of its pages, which take several times as much memory.
+/// The size of sled's cache is the state's memory limit divided by this number. sled measures its
+/// cache by the serialized size of its pages, but in memory they take several times as much.
 const CACHE_DIVISOR: usize = 8;
 /// The number of batches that one maintenance step copies into a new database. It is limited
 /// because no base file can be built during a step.
 const FILL_STEP_BATCHES: usize = 16;
 /// The number of rows that are read per lock acquisition while a new database is being filled.
 const FILL_PAGE_ROWS: usize = 64;
-/// A key above all others: no kind of row has this first byte.
+/// A key that sorts after all row keys, because no row kind has the number 0xff.
 const KEYS_END: &[u8] = &[0xff];
 /// Disk space that the database leaves for the log, in addition to the space for the next base.
 const LOG_RESERVE_BYTES: u64 = 128 << 20;
-/// A new database is created only if the free disk space is at least this multiple of the rows'
-/// size.
+/// A new sled database is created only if the free disk space is at least the total size of the
+/// rows times this factor.
 const SPACE_FACTOR: u64 = 4;
 /// The backoff after failures doubles at most this many times.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
@@ -82,9 +82,9 @@ enum Phase {
     /// Existing rows are being copied into the database, and `next_key` is where copying continues.
     /// Checkpoints already write to the database, but reads don't use it yet.
     Filling { next_key: Vec<u8> },
-    /// Reads use the database. The initial copy may have included writes that were newer than the
-    /// last checkpoint. So the database's digest can be verified only against checkpoints at log
-    /// index `exact_from` or later.
+    /// The sled database is complete and serves reads. While it was filled, it may have received
+    /// rows that were newer than the last checkpoint. Its digest can therefore only be compared
+    /// with checkpoints at the log index `exact_from` or later.
     Serving { exact_from: u64 },
 }
 
@@ -96,8 +96,9 @@ impl State {
         if self.layers().sled().is_some() { StateEngine::Sled } else { StateEngine::Native }
     }
 
-    /// Closes and seals the sled database, so that the next start need not rebuild it. Call this
-    /// after the final checkpoint. Reads still work afterwards. A failure is only logged.
+    /// Closes the sled database and writes a checksum of its files, so that the next start can
+    /// reuse the database instead of rebuilding it. Call this after the final checkpoint. Reads
+    /// still work afterwards. A failure is only logged.
     pub fn close(&self) {
         let mut engine = self.inner.sled.lock();
         engine.is_closed = true;
@@ -179,7 +180,8 @@ impl State {
         Ok(())
     }
 
-    /// Replaces the database with an empty one, unless the engine is closed or in backoff.
+    /// Replaces the sled database with an empty one. Does nothing if the engine is closed, or is
+    /// still backing off after a failure.
     fn create_database(&self, engine: &mut SledEngine) -> io::Result<()> {
         if engine.is_closed || engine.backoff_steps > 0 {
             engine.backoff_steps = engine.backoff_steps.saturating_sub(1);
@@ -198,7 +200,7 @@ impl State {
         Ok(())
     }
 
-    /// Copies the next rows into a database that is being filled.
+    /// Copies the next batch of the state's rows into a new sled database that is not complete yet.
     fn fill_batch(&self, engine: &mut SledEngine) -> Result<(), StateError> {
         let Some((database, Phase::Filling { next_key })) = &mut engine.database else {
             return Ok(());
@@ -233,9 +235,9 @@ impl State {
         tracing::info!("sled serves the rows");
     }
 
-    /// Writes a checkpoint to the database, and discards the database on failure. Until the frozen
-    /// overlay is released, readers find its keys in the table, so they never see a partial
-    /// checkpoint.
+    /// Writes a checkpoint's rows to the sled database, and discards the database if that fails.
+    /// Readers never see a partly written checkpoint, because they get these rows from the
+    /// in-memory table until the checkpoint has finished.
     pub(super) fn checkpoint_sled(&self, frozen: &FrozenOverlay) {
         let mut engine = self.inner.sled.lock();
         let result = engine.write_checkpoint(frozen);

@@ -10,14 +10,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::directory::{Directory, Slot};
 use super::packed::{PIECE_BYTES_MAX, PackedRows, ReplacedRow, Row, WriteNumber, common_prefix};
 
-/// Fixed memory overhead of a part.
+/// The fixed memory overhead of each part (leaf page) of the in-memory table.
 const PART_OVERHEAD_BYTES: usize = 144;
-/// Number of adjacent parts that are rebalanced when the first of them is full.
+/// When a leaf page is full, its rows are redistributed among this many adjacent pages, including
+/// the full one.
 const REBALANCED_PARTS: usize = 3;
-/// Maximum average size of repacked parts, which leaves space for a few more writes in each.
+/// The target size of leaf pages when rows are redistributed. It is below the maximum, which leaves
+/// space for a few more writes in each page.
 const TARGET_FILL_BYTES: usize = PIECE_BYTES_MAX / 12 * 11;
-/// The limits of one call of [`SortedTable::trim`]: it scans at most `.0` parts, and repacks at
-/// most `.1` parts.
+/// Limits the work of one call of [`SortedTable::trim`]. The first number is how many leaf pages it
+/// may scan, and the second is how many it may rewrite.
 const TRIM_STEP_LIMITS: (usize, usize) = if cfg!(test) { (3, 2) } else { (256, 8) };
 
 /// A key range: the inclusive start, and the exclusive end if it is bounded.
@@ -25,7 +27,8 @@ pub(super) type Span<'k> = (&'k [u8], Option<&'k [u8]>);
 
 /// An in-memory table of rows and tombstones, sorted by key.
 pub(super) struct SortedTable {
-    /// The first part begins at the empty key. No other part is empty.
+    /// The table's leaf pages. The first page's key range starts at the zero-length key. Every
+    /// other page contains at least one row or tombstone.
     parts: Directory<Part>,
     bytes: usize,
 }
@@ -33,16 +36,17 @@ pub(super) struct SortedTable {
 #[derive(Default)]
 struct Part {
     rows: PackedRows,
-    /// A lower bound on the write numbers of the rows.
+    /// No row in this leaf page was written with a lower sequence number than this.
     oldest_write: WriteNumber,
     may_have_removals: bool,
-    /// Whether one of the part's rows was read recently. Repacking clears the flag, because it
-    /// would otherwise spread to neighbouring parts whose rows were never read.
+    /// Whether a row in this leaf page was read recently. The flag is cleared when rows are
+    /// redistributed among adjacent pages. Otherwise it would spread to pages whose rows were never
+    /// read.
     used: AtomicBool,
 }
 
-/// Selects what [`SortedTable::trim`] drops. It always drops tombstones whose write number is at
-/// most `up_to`. If `rows` is true, it also drops the rows with such a write number.
+/// Selects what [`SortedTable::trim`] drops among the writes with a sequence number of at most
+/// `up_to`. It always drops tombstones. If `rows` is true, it drops rows with a value, too.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TrimFilter {
     pub(super) up_to: WriteNumber,
@@ -98,14 +102,15 @@ impl SortedTable {
         self.parts.find(key).expect("the first part is never removed")
     }
 
-    /// Returns the parts that may contain keys of the span.
+    /// Returns the table's parts (leaf pages) whose key ranges overlap `from..end`.
     fn overlapping_parts<'s>(&'s self, (from, end): Span<'s>) -> impl Iterator<Item = Slot> {
         self.parts
             .iter_from(from)
             .take_while(move |index| end.is_none_or(|end| self.parts.lower_bound(*index) < end))
     }
 
-    /// Returns the row or tombstone with this key, and marks its part as recently used.
+    /// Returns the row or tombstone with this key. If it exists, marks the leaf page that contains
+    /// it as recently used.
     pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
         let part = &self.parts[self.find_part(key)];
         part.rows.get(key).inspect(|_| part.mark_used())
@@ -122,14 +127,15 @@ impl SortedTable {
         rows.take_while(move |row| row.is_before(span.1))
     }
 
-    /// Returns whether the parts that overlap `span` were read recently, and clears their flags.
+    /// Returns whether a leaf page in the key range `span` was read recently, and clears the `used`
+    /// flags of the pages that it checks.
     pub(super) fn take_used_flag(&self, span: Span<'_>) -> bool {
         let is_used = |index: &Slot| self.parts[*index].used.swap(false, Ordering::Relaxed);
         self.overlapping_parts(span).take(TRIM_STEP_LIMITS.0).filter(is_used).count() > 0
     }
 
     /// Writes a row, or a tombstone if `value` is `None`, and returns the metadata of the replaced
-    /// row. `number` must be the highest write number so far.
+    /// row. `number` is the write's sequence number, and must be the highest so far.
     pub(super) fn put(
         &mut self,
         key: &[u8],
@@ -147,7 +153,8 @@ impl SortedTable {
             return replaced;
         }
 
-        // The row doesn't fit in place, so repack the part together with its neighbours.
+        // The row doesn't fit into its leaf page, so redistribute the rows of that page and its
+        // neighbours.
         let replaced = part.rows.get(key).map(|old| old.replaced());
         self.merge(&[row]);
         replaced
@@ -156,8 +163,9 @@ impl SortedTable {
     /// Adds sorted rows, skipping each row for which the table has a later write.
     pub(super) fn merge(&mut self, mut rows: &[Row<'_>]) {
         while let Some(first) = rows.first() {
-            // Choose a run of adjacent parts that starts with the part of the first row. The run
-            // stops before a very large row, which would be expensive to copy.
+            // Choose a few adjacent leaf pages to rewrite, starting with the page in which the
+            // first new row belongs. Stop before a page with a very large row, which would be
+            // expensive to copy.
             let mut part_indexes = self.parts.iter_from(&first.key());
             let mut run = Vec::from_iter(part_indexes.next());
             run.extend(
@@ -166,7 +174,7 @@ impl SortedTable {
                     .take_while(|index| !self.parts[*index].has_large_row()),
             );
 
-            // Repack the run together with the new rows that fall into its key range.
+            // Rewrite the chosen pages, merging in the new rows that fall into their key range.
             let end = self.parts.end(run[run.len() - 1]);
             let (inside, later) = rows.split_at(rows.partition_point(|row| row.is_before(end)));
             let new_parts = split(&merge_rows(&self.collect_rows(&run), inside));
@@ -175,10 +183,11 @@ impl SortedTable {
         }
     }
 
-    /// Drops the rows that `filter` selects from the first few parts of `span`. Returns the key at
-    /// which the next call must resume, or `None` if the whole span is done.
+    /// Drops the rows that `filter` selects from the beginning of the key range `span`, with a
+    /// limited amount of work. Returns the key at which the next call must resume, or `None` if the
+    /// whole range is done.
     pub(super) fn trim(&mut self, span: Span<'_>, filter: TrimFilter) -> Option<Vec<u8>> {
-        // Find the first run of adjacent parts that may contain rows to drop.
+        // Find the first sequence of adjacent leaf pages that may contain rows to drop.
         let mut run = Vec::new();
         let mut resume_key = None;
         for (ordinal, part_index) in self.overlapping_parts(span).enumerate() {
@@ -195,7 +204,8 @@ impl SortedTable {
             run.extend(is_affected.then_some(part_index));
         }
 
-        // Repack the run. Its outer parts may have rows outside the span, which must stay.
+        // Rewrite the selected pages without the dropped rows. The first and last page may also
+        // contain rows outside `span`, which must be kept.
         let mut rows = self.collect_rows(&run);
         let [from, end] =
             [Some(span.0), span.1].map(|key| rows.partition_point(|row| row.is_before(key)));
@@ -216,15 +226,16 @@ impl SortedTable {
         rows
     }
 
-    /// Replaces a run of adjacent parts. The first new part keeps the run's start key.
+    /// Replaces the adjacent leaf pages in `run` with `new_parts`. The first new page starts at the
+    /// same key as the first old page.
     fn replace(&mut self, run: &[Slot], mut new_parts: Vec<(Vec<u8>, Part)>) {
         // The table's first part must always exist, even if it is empty.
         if new_parts.is_empty() && run[0] == Slot::default() {
             new_parts.push(Default::default());
         }
 
-        // Remove the old parts in reverse order, so that the remaining indexes stay valid. If there
-        // are new parts, the first old part stays, and is overwritten below.
+        // Remove the old leaf pages in reverse order, so that the remaining indexes stay valid. If
+        // there are new pages, keep the first old page: the loop below overwrites it.
         for part_index in run[usize::from(!new_parts.is_empty())..].iter().rev() {
             self.bytes -= self.parts.remove(*part_index).bytes();
         }
@@ -266,8 +277,8 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
     merged
 }
 
-/// Packs rows into parts of similar size, each with its start key. A very large row gets a
-/// dedicated part.
+/// Distributes rows over leaf pages of similar size, and returns each page with its start key. A
+/// very large row gets a page to itself.
 fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Vec::new() };
     let prefix_len = common_prefix(&first.key(), &last.key());
@@ -297,9 +308,10 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     parts
 }
 
-/// Returns a short key that separates two adjacent rows, as the boundary between their parts. If
-/// either row is very large, the boundary lies right next to it. Later inserts between the rows
-/// then go to the other part, and don't have to copy the large row.
+/// Returns a short key between two adjacent rows, to serve as the boundary between their leaf
+/// pages. If one of the rows is very large, the boundary is placed directly next to that row. Rows
+/// that are later inserted between the two then go to the other page, so the large row need not be
+/// copied.
 fn separator_key(before: &Row<'_>, after: &Row<'_>) -> Vec<u8> {
     let previous_key = before.key();
     let mut separator = after.key();
@@ -353,7 +365,8 @@ mod tests {
                     prop_assert_eq!(replaced, model.insert(key, (value, number)).map(|old| old.1));
                 }
 
-                // Rows from a base file have write number 0, and must not replace later writes.
+                // Rows that are loaded from a base file have the sequence number 0, and must not
+                // replace rows that were written later.
                 let older = loaded.iter().map(|(key, value)| Row::new(key, value.as_deref(), 0));
                 sorted.merge(&older.collect::<Vec<_>>());
                 for (key, value) in loaded {

@@ -8,11 +8,12 @@ use super::packed::{ReplacedRow, WriteNumber};
 /// Memory overhead of a row, in addition to its key and value.
 const ROW_OVERHEAD_BYTES: usize = 16;
 
-/// The size of a set of changes.
+/// The memory size of a set of written and removed rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ChangeSize {
     pub(super) bytes: usize,
-    /// The part of `bytes` in cold rows and removals, which the next base evicts from memory.
+    /// The part of `bytes` that tombstones and rarely read rows take. Building the next base file
+    /// frees this memory.
     pub(super) cold_bytes: usize,
 }
 
@@ -32,7 +33,7 @@ impl ChangeSize {
 /// that it can drop the checkpoints that a new base file includes.
 #[derive(Default)]
 pub(super) struct Tally {
-    /// The number of the last write that the base contains.
+    /// The sequence number of the last write that the base file contains.
     last_base_write: WriteNumber,
     /// The checkpoints since the base file, oldest first, including one that is being written.
     closed: VecDeque<Checkpoint>,
@@ -40,20 +41,23 @@ pub(super) struct Tally {
     open: ChangeSize,
 }
 
-/// The size of those rows of one checkpoint that later writes have not replaced.
+/// Tracks how much memory the rows that one checkpoint wrote still take. A row stops counting when
+/// a later write replaces it.
 struct Checkpoint {
-    /// The number of the checkpoint's last write.
+    /// The sequence number of the last write that this checkpoint contains.
     last: WriteNumber,
     /// The current size.
     now: ChangeSize,
-    /// The size at the moment when the most recent overlay was frozen.
+    /// The value of `now` at the moment when the latest checkpoint began.
     frozen: ChangeSize,
-    /// The size as of the most recent checkpoint that has reached the disk.
+    /// The value of `now` at the beginning of the latest checkpoint that has been completely
+    /// written to disk.
     written: ChangeSize,
 }
 
 impl Tally {
-    /// Counts a write, and subtracts the row that it replaced from that row's checkpoint.
+    /// Adds the size of a write to the total. If the write replaces a row that is newer than the
+    /// base file, subtracts the old row's size from the checkpoint that wrote it.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>, replaced: Option<ReplacedRow>) {
         self.open =
             self.open.combine(ChangeSize::from_row(key, value.map(<[u8]>::len)), |a, b| a + b);
@@ -66,7 +70,8 @@ impl Tally {
         }
     }
 
-    /// Records that the next checkpoint ends with write `last`.
+    /// Records that a checkpoint has begun, which contains the writes up to the sequence number
+    /// `last`.
     pub(super) fn record_freeze(&mut self, last: WriteNumber) {
         self.closed.iter_mut().for_each(|checkpoint| checkpoint.frozen = checkpoint.now);
         let now = std::mem::take(&mut self.open);
@@ -88,7 +93,8 @@ impl Tally {
         self.closed.retain(|checkpoint| checkpoint.last > last_base_write);
     }
 
-    /// Returns the size of the changes from the base to the last checkpoint.
+    /// Returns the size of the rows that were written or removed between the base file and the last
+    /// checkpoint.
     pub(super) fn checkpointed(&self) -> ChangeSize {
         self.closed.iter().fold(ChangeSize::default(), |sum, checkpoint| {
             sum.combine(checkpoint.written, |a, b| a + b)

@@ -4,7 +4,7 @@
 //! The apply thread only copies the keys, and never waits for the reader. If the reader lags too
 //! far behind, the buffered keys are dropped, and the reader must rescan the whole state.
 
-/// Maximum size of the keys buffered for the reader.
+/// The maximum total size of the written keys that are buffered until the reader fetches them.
 const BUFFER_BYTES_MAX: usize = 32 << 20;
 
 /// Decides from a write's key and value whether to report the write to the reader. Returns `None`
@@ -57,7 +57,8 @@ impl TouchedKeys {
     }
 }
 
-/// Buffers the keys of selected writes. It starts collecting when a reader first calls `take`.
+/// Buffers the keys of the writes that a [`WriteFilter`] selects. Collection starts when a reader
+/// first calls `take`.
 #[derive(Debug, Default)]
 pub(super) struct TouchedKeyCollector {
     filter: Option<WriteFilter>,

@@ -20,7 +20,7 @@ pub struct View<'s> {
 }
 
 impl View<'_> {
-    /// Returns the marker of the state, or `None` if no log entry has been applied yet.
+    /// Returns the state's log index and digest, or `None` if no log entry has been applied yet.
     #[must_use]
     pub fn marker(&self) -> Option<&Marker> {
         self.layers.marker()

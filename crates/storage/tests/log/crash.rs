@@ -73,8 +73,8 @@ pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
             let stopped = run_and_crash(&disk, &mut history, &all_operations(), calls, loss)
                 .unwrap_or_else(|error| panic!("{loss:?} at call {calls}: {error}"));
 
-            // The recovered log must be fully usable: first for a batch that needs a new segment,
-            // then for all operations.
+            // Check that the recovered log is fully usable. First append a batch that needs a new
+            // segment, and then run every kind of operation.
             let more = [Step::Append(4, 700)];
             run_and_crash(&disk, &mut history, &more, 1000, Loss::Unsynced).unwrap();
             run_and_crash(&disk, &mut history, &all_operations(), 1000, Loss::Unsynced).unwrap();
@@ -100,8 +100,8 @@ pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
             history.step(&log, step).unwrap();
         }
 
-        // Cut the power between a large batch's write and its fsync, then at each call of the
-        // recovery.
+        // Cut the power after a large batch is written but before it is fsynced. Then cut the power
+        // again at each disk call of the recovery.
         disk.stop_after(1);
         assert!(history.step(&log, &Step::Append(5, 400)).is_err());
         disk.crash(Loss::Some(seed));

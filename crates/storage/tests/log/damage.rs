@@ -42,7 +42,8 @@ fn used_len(content: &[u8]) -> usize {
     content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// Returns the offset of every used bit, and a sample of the zero padding.
+/// Returns the offsets of the bits to flip in a segment: every bit before the trailing zeros, and
+/// every 61st bit of those zeros.
 fn bits_to_flip(content: &[u8]) -> impl Iterator<Item = u64> {
     let used = used_len(content) as u64 * 8;
     (0..used).chain((used..content.len() as u64 * 8).step_by(61))
@@ -120,8 +121,8 @@ fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
     let last_batch_start = 25;
     let mut refused = 0;
     let mut truncated = 0;
-    // Skip the first segment. A later segment is in use, so corruption in the first can't be
-    // mistaken for a torn tail, with or without a sync mark.
+    // Skip the first segment. Because a later segment has records, recovery never mistakes
+    // corruption in the first segment for a torn write, even without a sync marker.
     for file in segments(&original).split_off(1) {
         for bit in bits_to_flip(&original.content(&file).unwrap()) {
             let disk = original.fork();

@@ -119,8 +119,9 @@ fn failed_truncation_of_a_torn_batch_is_repeated_at_next_start() {
 
         let (log, _) = open_with(&disk, options.clone()).unwrap();
         let next = log.state().last.unwrap() + 1;
-        // The new entry is exactly as long as the truncated entry. If the truncation were not
-        // durable, stale records would follow it at a record boundary.
+        // Append an entry that is exactly as long as the torn entry that recovery discarded. If
+        // recovery had not erased the torn batch durably, the batch's other records would directly
+        // follow the new entry.
         append(&log, next, &[entry(next, 2, 600)]).unwrap();
         disk.crash(Loss::Unsynced);
         drop(log);
@@ -322,8 +323,8 @@ fn panicking_callback_closes_the_log_without_hanging() {
         let (sender, receiver) = mpsc::channel();
         let done = move |outcome: Result<(), LogError>| drop(sender.send(outcome));
         log.save_vote("term".into(), Box::new(done));
-        // A callback in the same batch as the panic is dropped without being called, so retry.
-        // Later callbacks receive `Closed`.
+        // If this write was in the same batch as the panicking callback, its own callback is never
+        // called, so the test retries. Writes in later batches fail with `Closed`.
         matches!(receiver.recv(), Ok(Err(LogError::Closed)))
     });
     log.shutdown();

@@ -56,9 +56,9 @@ fn child_process() {
     let state = log.state();
     let mut next = state.last.or(state.purged.map(|(index, _)| index)).map_or(0, |last| last + 1);
     for step in 0u64.. {
-        // Steps 11 and 31 of each cycle remove entries. They are reported before they run, because
-        // the kill may come before their callback. All pending acknowledgements must be printed
-        // first, so that the parent sees the events in order.
+        // Steps 11 and 31 of every 37 remove log entries. Report a removal to the parent before it
+        // runs, because the process may be killed before the removal's callback. First wait until
+        // all earlier writes have been reported, so that the parent sees the events in order.
         let removes_entries = matches!(step % 37, 11 | 31);
         while pending.load(Ordering::SeqCst) > if removes_entries { 0 } else { 20 } {
             std::thread::yield_now();

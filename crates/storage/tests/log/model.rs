@@ -8,7 +8,8 @@ use proptest::prelude::*;
 
 use super::{append, entry, read_all, wait};
 
-/// One log operation. Counts are relative, so that every step is valid in any state.
+/// One operation on the log. Its numbers are relative to the log's current entries instead of being
+/// log indexes, so every operation is valid in any state.
 #[derive(Debug, Clone)]
 pub enum Step {
     /// Appends entries, given their count and their length in bytes.
@@ -17,7 +18,7 @@ pub enum Step {
     Committed,
     /// Truncates up to this number of uncommitted entries.
     Truncate(u64),
-    /// Purges all entries up to the index of the first entry plus this number.
+    /// Purges the first entry of the log, and this number of further entries.
     Purge(u64),
 }
 
@@ -45,8 +46,9 @@ pub struct Model {
 #[derive(Debug, Default)]
 pub struct History {
     current: Model,
-    /// The valid outcomes of a crash: the last acknowledged state, and the state after each later
-    /// record. Empty if all writes were acknowledged.
+    /// The states that the log may validly have after a crash: the state after the last
+    /// acknowledged write, and the state after each later record. Empty if all writes were
+    /// acknowledged.
     crash_states: Vec<Model>,
     committed: u64,
     step_count: u64,
@@ -110,7 +112,8 @@ impl History {
         outcome.inspect(|()| self.crash_states.clear())
     }
 
-    /// Asserts that the recovered log is in one of the possible states, and adopts that state.
+    /// Asserts that the recovered log is in one of the states that are valid after the crash, and
+    /// sets the model to that state.
     pub fn check_recovered(&mut self, log: &RaftLog) {
         let recovered = observe(log);
         let current = [self.current.clone()];

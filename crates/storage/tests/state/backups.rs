@@ -171,7 +171,8 @@ fn read_with_bad_frame(frame: &[u8], raw: u32) -> String {
     head.extend_from_slice(&crc.to_be_bytes());
 
     let intact = content(&world);
-    // Keep the file's magic, version and head frame.
+    // Keep the start of the file: the magic bytes, the format version, and the frame with the file
+    // header.
     let head_len = 13 + u32::from_be_bytes(intact[15..19].try_into().unwrap()) as usize;
     overwrite_backup(&world, &[&intact[..14 + head_len], &head, frame].concat());
 

@@ -125,7 +125,7 @@ fn crash_at_each_call(seed: u64, log: &Log, snapshot: &[u8]) -> u32 {
             completed = outcome.result.is_ok();
             world.crash(seed << 32 | (calls * 1_000 + recovery_calls));
 
-            // The recovery is interrupted as well, at each of its own steps.
+            // Crash a second time during the recovery, once at each of the recovery's disk calls.
             world.disk.stop_after(recovery_calls);
             let interrupted = world.open();
             let recovery_completed = interrupted.is_ok();
@@ -141,8 +141,8 @@ fn crash_at_each_call(seed: u64, log: &Log, snapshot: &[u8]) -> u32 {
 
             let base = state.base().map_or(0, |base| base.marker.index);
             assert!(base <= applied, "the base file is ahead of the state");
-            // The node never applied entries 8 to 10, so it can reach index 10 only through the
-            // snapshot.
+            // The node never applied entries 8 to 10 itself. So if its state has reached index 10,
+            // it must also have the installed snapshot as its base file.
             assert!(
                 applied < 10 || base >= 10,
                 "crash at {calls} and {recovery_calls}: {report:?}"
@@ -243,7 +243,8 @@ fn checkpoint_and_base_build_recover_from_a_full_disk() {
     log.assert_matches(&state);
     assert!(state.checkpoint(&skip_log_sync).unwrap_err().is_disk_full());
 
-    // With free space, the first checkpoint writes the overlay that was frozen at entry 1.
+    // Once there is disk space, the next checkpoint repeats the failed one, which ended at entry 1.
+    // Only the checkpoint after that includes entry 2.
     world.disk.limit(None);
     assert_eq!(state.checkpoint(&skip_log_sync).unwrap(), Some(log.marker(1)));
     assert_eq!(state.checkpoint(&skip_log_sync).unwrap(), Some(log.marker(2)));
@@ -289,7 +290,8 @@ fn base_build_on_a_full_disk_removes_the_older_base() {
     let names = world.files();
     assert!(!names.contains(&"base-00000000000000000001".to_owned()), "{names:?}");
 
-    // If removing the older base wouldn't free enough space, all files are retained.
+    // If the new base file wouldn't fit even after removing the older one, the build fails and
+    // removes nothing.
     let index = log.push(random_rows(600, 4));
     world.disk.limit(None);
     log.apply(&state, index).unwrap();

@@ -60,7 +60,8 @@ fn last_two_bases_and_the_redo_files_between_them_are_retained() {
 #[test]
 pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
     let log = log();
-    // The state is rebuilt from redo files alone, or from the previous base.
+    // With only one base file, recovery must rebuild the state from the redo files alone. With two,
+    // it can start from the older base file.
     for bases in [&[3][..], &[1, 3]] {
         let (intact, state) = populated_world(&log, bases);
         drop(state);

@@ -27,7 +27,7 @@ fn open(world: &World) -> (State, OpenReport) {
     world.open_with(StateOptions { indexed_bytes_min: Some(0), ..StateOptions::default() }).unwrap()
 }
 
-/// Builds indexed bases at entries 2 and 3, followed by a checkpoint.
+/// Builds base files with index files at log entries 2 and 3, and then runs a checkpoint.
 fn run_workload(state: &State, log: &Log) -> Result<(), StateError> {
     for index in 1..=4 {
         log.apply(state, index)?;
@@ -100,8 +100,8 @@ fn corrupt_or_mismatched_index_file_is_replaced() {
     let log = log(1);
     let world = populated_world(&log);
 
-    // A row count shows that the whole base file was read. Maintenance then writes a new index
-    // file.
+    // The report only has a row count if startup ignored the index file and read the whole base
+    // file. `maintain_base` then writes a new index file.
     let assert_index_is_rebuilt = || {
         let (state, report) = open(&world);
         assert_eq!((report.applied, report.rows), (Some(log.marker(4)), Some(38)));

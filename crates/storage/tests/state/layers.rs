@@ -22,7 +22,7 @@ fn model_scan(
     inside.take(rows_max).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-/// Generates short keys on both sides of the boundary between pinned and other rows.
+/// Generates short keys, both for rows that always stay in memory (pinned rows) and for other rows.
 fn small_key() -> impl Strategy<Value = Vec<u8>> {
     (0x3e_u8..0x43, proptest::option::of(0_u8..12)).prop_map(|(first, second)| {
         let mut key = vec![first];
@@ -51,14 +51,16 @@ proptest! {
         let (state, _) = world.open().unwrap();
         let mut log = Log::default();
 
-        // Put one entry into each layer: a checkpoint, the frozen overlay, and the active overlay.
+        // Put one log entry into each storage layer: a redo file, the read-only buffer of an
+        // unfinished checkpoint, and the buffer of recent writes.
         let first = log.push(in_rows);
         log.apply(&state, first).unwrap();
         state.checkpoint(&skip_log_sync).unwrap();
 
         let second = log.push(frozen);
         log.apply(&state, second).unwrap();
-        // A checkpoint that fails on its first write leaves its overlay frozen.
+        // Make a checkpoint fail on a full disk. Its writes then remain in memory, in the frozen
+        // (read-only) buffer.
         world.disk.limit(Some(world.disk.used()));
         prop_assert!(state.checkpoint(&skip_log_sync).unwrap_err().is_disk_full());
 

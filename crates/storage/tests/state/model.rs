@@ -13,12 +13,14 @@ enum Step {
     Entry(Entry),
     Checkpoint,
     Base,
-    /// Installs a snapshot from another node, which is ahead by this many pairs of entries.
+    /// Installs a snapshot from another node. That node is ahead by twice this number of log
+    /// entries.
     Install(u64),
     /// The power fails. The number is the seed that chooses which unsynced data is lost.
     Crash(u64),
-    /// The disk stops during the next step, and then the power fails. The fields are the number of
-    /// disk calls that still succeed, and the seed of the crash.
+    /// Makes the disk fail during the next step, and then simulates a power cut. The first field is
+    /// the number of disk calls that still succeed. The second is the seed that chooses which
+    /// unsynced data is lost.
     DiskStops(u64, u64),
 }
 

@@ -189,7 +189,8 @@ fn inline_checkpointer_runs_on_the_writer_thread() {
     log.assert_matches(&state);
     drop(inline);
 
-    // A full disk is tolerated until the overlay reaches its limit, and then reported.
+    // On a full disk, entries are still applied until the buffered writes reach their memory limit.
+    // The next entry then fails with a disk-full error.
     let (state, _) = World::default().open_with(options()).unwrap();
     let full_world = World::default();
     drop(state);

@@ -108,7 +108,7 @@ thread_local! {
     static KEYRING: RefCell<Option<Arc<Keyring>>> = const { RefCell::new(None) };
 }
 
-/// Runs `test` with state encryption enabled.
+/// Runs `test` with encryption enabled for the state's files.
 pub fn run_encrypted(test: fn()) {
     KEYRING.set(Some(Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]))));
     test();

@@ -141,7 +141,8 @@ fn space_reserved_for_next_base_includes_rows_removed_after_checkpoint() {
     let mut model = Model::new(1 << 30);
     model.write([(key(WARM_KIND, 0), Some(100_000))].into_iter());
 
-    // The row is removed after the freeze, so the checkpoint and the next base still contain it.
+    // Remove the row only after `freeze` has fixed the checkpoint's content. The checkpoint and the
+    // next base file therefore still contain the row.
     model.state.inner.layers.write().freeze();
     model.write([(key(WARM_KIND, 0), None)].into_iter());
     model.state.checkpoint(&|_| Ok(())).unwrap();
@@ -157,14 +158,15 @@ fn new_base_evicts_only_cold_rows_and_removals() {
     model.fill(COLD_KIND, Some(250));
     assert!(model.count_cached_rows(COLD_KIND) < 200);
 
-    // Warm rows stay cached across new base files, without a second copy.
+    // Rows of `WARM_KIND` stay in memory when a new base file is built, and are not held twice.
     for len in [200, 250] {
         model.fill(WARM_KIND, Some(len));
         assert_eq!(model.count_cached_rows(WARM_KIND), 4_000);
         assert!(model.table_bytes() < 4_000 * len * 3 / 2, "{}", model.table_bytes());
     }
 
-    // Read half of the cold rows, and remove all warm rows.
+    // Read half of the rows of `COLD_KIND`, which are only cached while in use. Then remove all
+    // rows of `WARM_KIND`.
     model.state.view().scan(&key(COLD_KIND, 0), &[0xff], 2_000).unwrap();
     model.fill(WARM_KIND, None);
     assert!(

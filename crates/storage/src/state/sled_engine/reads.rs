@@ -16,7 +16,8 @@ use crate::state::rows::{ReadMode, Rows};
 const SCAN_PAGE_ROWS: usize = 16;
 
 impl Database {
-    /// Returns the value of a key. The database must have all writes up to `checkpointed`.
+    /// Returns the value of the row `key`. The sled database must contain all writes up to the
+    /// sequence number `checkpointed`.
     pub(in crate::state) fn get(
         &self,
         rows: &Rows,
@@ -53,13 +54,15 @@ impl Database {
                 self.read(|db| db.range(&from[..]..to).take(SCAN_PAGE_ROWS).collect());
             let Some(page) = page else { return rows.visit((&from, to), mode, visitor) };
 
-            // A full page covers the range up to its last key. A shorter page covers all the rest.
+            // If sled returned a full page, merge only up to the page's last key. Otherwise sled
+            // has no more rows in the range, so merge up to `to`.
             let last = page.get(SCAN_PAGE_ROWS - 1);
             let end = last.map_or_else(|| to.to_vec(), |(key, _)| key_after(key));
 
             let table = rows.read_table();
-            // Include checkpointed tombstones, too. The caller counts them, and records a long run
-            // as a gap that later scans skip.
+            // Also pass on the tombstones that sled already reflects. The caller counts them. If
+            // there are many in a row, it records their key range as empty, so that later scans can
+            // skip it.
             let changes = table
                 .range((&from, Some(&end)))
                 .filter(|row| row.number > checkpointed || row.value.is_none());

@@ -23,7 +23,8 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// seal file. `digest` is the sum of the rows' digests.
 pub(super) fn write(dir: &Path, digest: u128) -> io::Result<()> {
     for _ in 0..LOCK_ATTEMPTS {
-        // sled's threads hold this lock for as long as they may still write.
+        // Wait until the lock on sled's `db` file is free. sled's background threads hold it for as
+        // long as they may still write.
         if RealDisk.lock(&dir.join("db"))?.is_some() {
             return disk::replace(&RealDisk, &dir.join(SEAL_FILE), &compute(dir, digest)?);
         }
@@ -33,8 +34,9 @@ pub(super) fn write(dir: &Path, digest: u128) -> io::Result<()> {
     Err(io::ErrorKind::TimedOut.into())
 }
 
-/// Removes the seal durably, and returns the digest in it, or `None` if there is no seal. Fails if
-/// the files don't match the seal.
+/// Verifies a closed sled database against its checksum file (the seal), and removes that file
+/// durably. Returns the digest of the rows that the file recorded, or `None` if there is no such
+/// file. Fails if the database's files don't match the checksum.
 pub(super) fn take(dir: &Path) -> io::Result<Option<u128>> {
     let path = dir.join(SEAL_FILE);
     if !RealDisk.exists(&path)? {
@@ -51,7 +53,8 @@ pub(super) fn take(dir: &Path) -> io::Result<Option<u128>> {
     }
 }
 
-/// Fsyncs and hashes the database's files, and returns the content of their seal file.
+/// Fsyncs and hashes the sled database's files. Returns the content of the checksum file (the seal)
+/// with which the next start verifies them.
 fn compute(dir: &Path, digest: u128) -> io::Result<Vec<u8>> {
     let mut hasher = Xxh3::new();
     hasher.update(&digest.to_be_bytes());

@@ -104,7 +104,8 @@ fn writes_during_a_conversion_reach_sled_and_a_clean_restart_rebuilds_nothing() 
     let mut node = Node::new(Native, MANY_ROWS);
     node.restart(Sled);
 
-    // Opening ran the first of the three copy steps. Keep writing between the other two.
+    // Copying the rows into sled takes three maintenance steps, and the restart ran the first.
+    // Write more rows before each of the other two steps.
     for step in 0..2 {
         node.assert_served_by(Native);
         node.write((step..MANY_ROWS).step_by(7), Some(b"the second value"));
@@ -210,7 +211,8 @@ fn checkpoint_discards_a_database_whose_digest_mismatches() {
     node.checkpoint();
     node.assert_served_by(Native);
 
-    // The first step waits out the backoff, and the second rebuilds the database.
+    // The first maintenance step only counts down the backoff after the failure. The second
+    // rebuilds the sled database.
     node.run_maintenance(2);
     node.assert_served_by(Sled);
 }
