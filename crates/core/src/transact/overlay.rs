@@ -1,7 +1,8 @@
 //! Buffers a transaction's writes in an overlay, leaving the underlying rows unchanged.
 //!
-//! A draft is a [`Context`] over an overlay. All its changes are either written ([`Draft::commit`])
-//! or dropped. If they are dropped, nothing remains: no row, digest, event or feed entry.
+//! A draft is a [`Context`] over an overlay. All its changes are either written
+//! ([`TransactionDraft::commit`]) or dropped. If they are dropped, nothing remains: no row, digest,
+//! event or feed entry.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
