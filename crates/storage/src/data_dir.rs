@@ -78,7 +78,8 @@ pub const LOGINS_KEY: &str = "KEY";
 /// Marker file in [`LOGINS`] that exists during a key rotation, while parts of the history of
 /// logins may still be encrypted with an earlier key.
 pub const LOGINS_REKEYING: &str = "REKEYING";
-/// Names that may exist in a directory that no node has used yet.
+/// The names of the files and subdirectories that a data directory may contain before any node has
+/// used it.
 const ALLOWED_WITHOUT_STAMP: [&str; 16] = [
     AUDIT,
     "AUDIT.tmp",
@@ -237,7 +238,7 @@ pub enum DataDirError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The stamp file is corrupt.
+    /// The `STAMP` file, which names the directory's owner, is corrupt.
     #[error(
         "{}: {reason}; the disk may be failing: restore the file from a copy of this very \
          directory, or replace the node by a new one with an empty directory",

@@ -66,7 +66,8 @@ pub struct History {
     copy: Option<DayCopy>,
     /// The id of the database that receives new entries.
     today: Option<DayId>,
-    /// Databases that have failed in this process. Their ids are never reused.
+    /// The ids of the databases that have failed since this process started. These ids are never
+    /// reused.
     failed: Vec<DayId>,
     /// The end of the backoff after a failure. New entries are refused before this time.
     retry_at: UnixMs,
@@ -343,7 +344,7 @@ impl History {
             .fold(Ok(()), io::Result::and)
     }
 
-    /// Closes all databases except the current day's and the one being compacted.
+    /// Closes all databases, except for today's database and any database that is being compacted.
     fn close_old(&mut self) {
         let in_use = [self.today, self.compaction_queue.front().copied()];
         let open: Vec<DayId> = self.open_databases.keys().copied().collect();

@@ -16,7 +16,7 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-/// The entry that disables encryption for new files.
+/// The entry in the `encryption_keys` setting that disables encryption for new files.
 const ENCRYPTION_OFF_ENTRY: &str = "off";
 /// Minimum key length. Shorter keys could be guessed.
 const KEY_BYTES_MIN: usize = 32;
@@ -119,7 +119,7 @@ async fn run_command(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
     Ok(key_bytes)
 }
 
-/// Returns whether these entries enable encryption for new files.
+/// Returns whether these entries of the `encryption_keys` setting enable encryption for new files.
 pub(super) fn is_enabled(entries: &[String]) -> bool {
     entries.first().is_some_and(|entry| entry != ENCRYPTION_OFF_ENTRY)
 }

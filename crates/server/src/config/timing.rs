@@ -59,7 +59,8 @@ impl Config {
         let election_min = millis(election_min);
         let election_max = millis(election_max);
 
-        // Returns a note for error messages if the value comes from the preset.
+        // Returns a note for error messages if a timer's value comes from the `timing` preset
+        // instead of its own setting.
         let source = |configured: Option<u64>| match configured {
             Some(_) => String::new(),
             None => format!(" (from timing = \"{}\")", self.timing),

@@ -20,9 +20,11 @@ pub(crate) fn raise_limit() -> usize {
     current.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
 }
 
-/// Returns the client connection limit: `wanted`, capped by the descriptor limit `files`.
+/// Returns the maximum number of client connections. This is `wanted`, reduced if the process's
+/// file descriptor limit, `files`, doesn't allow that many.
 pub(crate) fn connections_max(wanted: usize, files: usize) -> usize {
-    // Even under a very low limit, clients get a quarter of the descriptors.
+    // Even if the file descriptor limit is very low, client connections may use a quarter of the
+    // descriptors.
     wanted.min(files.saturating_sub(RESERVED_DESCRIPTORS).max(files / 4)).max(1)
 }
 

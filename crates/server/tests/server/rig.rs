@@ -52,7 +52,7 @@ pub struct Rig {
     pub addr: SocketAddr,
     pub channel: Channel,
     pub dir: TempDir,
-    /// The API key that the rig presents in its status requests.
+    /// The API key with which the test requests the server's status.
     key: Option<ApiKey>,
     stop_sender: Option<oneshot::Sender<()>>,
     server_task: JoinHandle<Result<(), RunError>>,
@@ -90,7 +90,8 @@ impl Rig {
         Self::start_as(dir, config, None).await
     }
 
-    /// Starts a server that may require authentication. The rig authenticates with `key`.
+    /// Starts a server that may require authentication. The test's status requests use the API key
+    /// `key`.
     pub async fn start_as(dir: TempDir, config: Config, key: Option<ApiKey>) -> Self {
         Self::start_on(Arc::new(RealDisk), dir, config, key).await
     }

@@ -36,7 +36,8 @@ pub struct MemDisk {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Incremented at each crash. Handles and locks from earlier epochs are invalid.
+    /// The number of simulated crashes so far. File handles and locks from before the latest crash
+    /// are invalid.
     epoch: u64,
     inodes: Vec<Inode>,
     /// All paths as the running process sees them, including unsynced changes.
@@ -420,7 +421,8 @@ impl State {
 }
 
 impl MemFile {
-    /// Locks the disk's state. Fails if this handle was opened before the latest crash.
+    /// Locks the disk's state. Fails if this file handle was opened before the latest simulated
+    /// crash.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock();
         if state.epoch != self.epoch {

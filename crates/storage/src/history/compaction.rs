@@ -220,7 +220,8 @@ impl History {
 
     fn abandon_copy(&mut self) {
         let Some(day_id) = self.copy.take().map(|copy| copy.source) else { return };
-        // If this fails, the next `plan_compaction` removes the directory.
+        // Ignore a failure to remove the partial copy, because the next `plan_compaction` removes
+        // it.
         let _ = RealDisk.remove_dir_all(&self.copy_path(day_id));
     }
 

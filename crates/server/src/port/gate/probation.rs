@@ -24,8 +24,9 @@ use tonic::codegen::http::{Request, Response, Version};
 use super::Gate;
 use crate::port;
 
-/// Timeout for waiting for a free connection slot, capped by the call's deadline. It is short, so
-/// that the caller can fail over to another node within a second.
+/// How long a call on a connection beyond the connection limit waits for another connection to
+/// close, unless its deadline is earlier. The timeout is short, so that the caller can fail over to
+/// another node within a second.
 const SLOT_WAIT_TIMEOUT: Duration = Duration::from_millis(400);
 /// The bytes that each open HTTP/2 stream counts towards the memory limit of an unidentified
 /// connection. Counting only the received bytes is not enough, because a few compressed bytes can
